@@ -278,7 +278,8 @@ impl Client {
         loop {
             let wait = left(LONG_POLL_MAX);
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
-            let (call, began) = (json!([job, seconds]), Instant::now());
+            let call = json!([job, seconds]);
+            let began = Instant::now();
             let reply = self.call_long_poll("job_wait", call, true, wait).await?;
             let done: bool = parse_reply("job_wait", reply)?;
             if done || within.is_some_and(|within| started.elapsed() >= within) {

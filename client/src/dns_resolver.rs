@@ -55,7 +55,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_lookup_falls_back_to_cached_address() {
-        let (names, host) = (CacheFallbackDnsResolver::default(), "no-such-member.invalid");
+        let names = CacheFallbackDnsResolver::default();
+        let host = "no-such-member.invalid";
         assert!(names.resolve(host, 7).await.is_err());
         let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
         names.cache_working_address(host, number);

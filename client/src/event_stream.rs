@@ -102,7 +102,8 @@ pub struct EventStream {
 
 impl EventStream {
     pub(crate) fn new(client: Client, filter: EventFilter) -> EventStream {
-        let (polling, pending) = (JoinSet::new(), VecDeque::new());
+        let polling = JoinSet::new();
+        let pending = VecDeque::new();
         EventStream { client, filter, subscription: None, polling, pending, renewals: 0 }
     }
 
@@ -153,7 +154,8 @@ impl EventStream {
                     self.subscription.insert(reply).clone()
                 }
             };
-            let (client, call) = (self.client.clone(), json!([subscription, POLL.as_secs()]));
+            let client = self.client.clone();
+            let call = json!([subscription, POLL.as_secs()]);
             // The node delivers each event once, so a retry would skip the events of a lost
             // response.
             let answer = async move { client.call_long_poll("events", call, false, POLL).await };

@@ -105,11 +105,15 @@ fn host_to_ascii(host: &str) -> String {
 
 fn encode_punycode(label: &str) -> String {
     let mut out: String = label.chars().filter(char::is_ascii).collect();
-    let (basic, all) = (out.len() as u32, label.chars().count() as u32);
+    let basic = out.len() as u32;
+    let all = label.chars().count() as u32;
     if basic > 0 {
         out.push('-');
     }
-    let (mut next, mut delta, mut bias, mut done) = (128_u32, 0_u32, 72_u32, basic);
+    let mut next = 128_u32;
+    let mut delta = 0_u32;
+    let mut bias = 72_u32;
+    let mut done = basic;
     while done < all {
         let least = label.chars().map(u32::from).filter(|c| *c >= next).min().unwrap_or(next);
         delta = delta.saturating_add((least - next).saturating_mul(done + 1));

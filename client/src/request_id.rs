@@ -18,7 +18,8 @@ mod tests {
     fn ids_are_unique_and_use_the_server_clock() {
         let clock = ClusterClockOffset::new();
         clock.observe_date("Fri, 20 Nov 2099 04:05:06 GMT");
-        let (one, two) = (generate(&clock), generate(&clock));
+        let one = generate(&clock);
+        let two = generate(&clock);
         assert_ne!(one, two);
         let time = uuid::Uuid::parse_str(&one).unwrap().get_timestamp().unwrap();
         assert!(time.to_unix().0.abs_diff(4_098_830_706) < 60);

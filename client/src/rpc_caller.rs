@@ -241,7 +241,8 @@ impl RetryingRpcSender {
         let mut in_doubt = None;
         let mut waiting = self.timeouts.on_waiting;
         loop {
-            let (mut retry_after, mut last) = (None, Error::NoAddress);
+            let mut retry_after = None;
+            let mut last = Error::NoAddress;
             // Stays true if every node's certificate is rejected. A retry cannot fix that.
             let mut all_untrusted = true;
             for member in self.roster.failover_order() {
@@ -362,8 +363,8 @@ fn classify_attempt(
         Err(HttpSendFailure::Unanswered(source))
             if !call.repeatable || call.request_id().is_some() =>
         {
-            let (method, request_id) =
-                (call.method.to_owned(), call.request_id().map(str::to_owned));
+            let method = call.method.to_owned();
+            let request_id = call.request_id().map(str::to_owned);
             let error = Error::AnswerLost { method, address: name(), request_id, source };
             return Err(if call.repeatable {
                 next_node_retry_action(error)

@@ -46,7 +46,8 @@ impl tower_service::Service<Uri> for ClientTlsConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, dns) = (Arc::clone(&self.tls), Arc::clone(&self.dns));
+        let tls = Arc::clone(&self.tls);
+        let dns = Arc::clone(&self.dns);
         Box::pin(async move {
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
             let found = dns.resolve(&host, uri.port_u16().unwrap_or(443)).await?;

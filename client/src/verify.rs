@@ -415,7 +415,8 @@ impl JobFileFolderVerifier {
     /// Checks that the lines of all `proof.jsonl` files form one hash chain. That chain must lie
     /// within the range of `chain.jsonl`, and end with the same record.
     fn check_proof_continuity(&mut self) {
-        let (second, to) = (std::mem::take(&mut self.second).join_and_verify(), self.report.to);
+        let second = std::mem::take(&mut self.second).join_and_verify();
+        let to = self.report.to;
         for (index, path, line, what) in second.findings {
             self.add_problem(Some(index), &path, line, what);
         }
@@ -460,7 +461,8 @@ impl JobFileFolderVerifier {
 /// Calls `take` with the number and the bytes of each line of a file.
 fn for_each_line(path: &Path, mut take: impl FnMut(u64, &[u8])) -> io::Result<()> {
     let mut reader = BufReader::new(File::open(path)?);
-    let (mut bytes, mut number) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut number = 0;
     while reader.read_until(b'\n', &mut bytes)? > 0 {
         number += 1;
         // A line without a newline is incomplete, so it is passed on as empty.
@@ -560,7 +562,8 @@ mod tests {
     /// Writes 20 jobs, an audit record, an addendum to job 11.3, and job 11.23. They span two days
     /// and overlap around midnight. Job 11.5 is pruned.
     fn write_history() -> (VerifyTempDir, PathBuf, PathBuf) {
-        let (folder, mut maker) = (VerifyTempDir::new(), TestChainBuilder(Head::EMPTY));
+        let folder = VerifyTempDir::new();
+        let mut maker = TestChainBuilder(Head::EMPTY);
         let mut records: Vec<LinkedRecord> = (0..20).map(|_| maker.job()).collect();
         records.extend([maker.audit(), maker.addendum("11.3"), maker.job()]);
         let days = ["2026/11/20", "2026/11/21"].map(|day| folder.path().join(day));

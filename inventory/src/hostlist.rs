@@ -36,7 +36,8 @@ fn limit_error() -> String {
 
 fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> {
     let mut groups: Vec<Vec<String>> = Vec::new();
-    let (mut count, mut bytes) = (1, 0);
+    let mut count = 1;
+    let mut bytes = 0;
     while !rest.is_empty() {
         let (parts, after) = match rest.strip_prefix('[') {
             Some(open) => {

@@ -190,7 +190,8 @@ fn write_escape(byte: u8, out: &mut Vec<u8>) {
         0x0D => b'r',
         b'"' | b'\\' => byte,
         control => {
-            let (high, low) = (usize::from(control >> 4), usize::from(control & 15));
+            let high = usize::from(control >> 4);
+            let low = usize::from(control & 15);
             out.extend_from_slice(&[b'\\', b'u', b'0', b'0', DIGITS[high], DIGITS[low]]);
             return;
         }

@@ -173,7 +173,8 @@ impl RpcError {
         name: &str,
         known: impl IntoIterator<Item = &'a str>,
     ) -> RpcError {
-        let (name, known) = (shown(name), Vec::from_iter(known));
+        let name = shown(name);
+        let known = Vec::from_iter(known);
         let hint = match (crate::nearest::nearest(&name, known.iter().copied()), known.len()) {
             (Some(meant), _) => format!("did you mean `{meant}`?"),
             (None, 0) => "there is none yet".to_owned(),

@@ -241,7 +241,8 @@ mod tests {
     fn round_trip(record: &Value) -> String {
         let text = render(record, &[], None);
         let back = parse(&text).unwrap_or_else(|error| panic!("{error:?}\n{text}"));
-        let (sent, got) = (canonical::to_vec(record), canonical::to_vec(&back.record));
+        let sent = canonical::to_vec(record);
+        let got = canonical::to_vec(&back.record);
         assert_eq!(String::from_utf8_lossy(&sent), String::from_utf8_lossy(&got), "{text}");
         text
     }

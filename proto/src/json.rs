@@ -180,8 +180,11 @@ impl<'de> Visitor<'de> for LiteralValueVisitor {
 /// This is a single pass that runs before any recursion or allocation. It sees the same brackets as
 /// the parser up to the first syntax error, where the parser stops.
 fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
-    let (mut level, mut in_string, mut escaped) = (0_usize, false, false);
-    let (mut weight, mut digits) = (0, 0);
+    let mut level = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
+    let mut weight = 0;
+    let mut digits = 0;
     for (at, &byte) in text.iter().enumerate() {
         if in_string {
             match byte {

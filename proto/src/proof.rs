@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn proof_line_round_trips() {
-        let (previous, digest) = ([1; 32], [2; 32]);
+        let previous = [1; 32];
+        let digest = [2; 32];
         let line = ProofLine {
             digest: chain::to_text(&digest),
             index: 7,

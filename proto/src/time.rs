@@ -57,8 +57,12 @@ impl Time {
         }
         let [year, month, day, hour, minute, second, micros] = numbers;
         let small = |number: i32| i8::try_from(number).ok();
-        let (year, month, day) = (i16::try_from(year).ok()?, small(month)?, small(day)?);
-        let (hour, minute, second) = (small(hour)?, small(minute)?, small(second)?);
+        let year = i16::try_from(year).ok()?;
+        let month = small(month)?;
+        let day = small(day)?;
+        let hour = small(hour)?;
+        let minute = small(minute)?;
+        let second = small(second)?;
         let time = DateTime::new(year, month, day, hour, minute, second, micros * 1_000).ok()?;
         Offset::UTC.to_timestamp(time).ok().map(|stamp| Time(stamp.as_microsecond()))
     }

@@ -21,7 +21,9 @@ pub fn fdatasync(folder: &Path, duration: Duration) -> DiskSyncStats {
     let file = file.expect("the folder is writable");
     file.write_all_at(&vec![0; 4 << 20], 0).expect("there is room");
     file.sync_all().expect("the disk syncs");
-    let (begin, block, mut times) = (Instant::now(), [7_u8; 1024], Vec::new());
+    let begin = Instant::now();
+    let block = [7_u8; 1024];
+    let mut times = Vec::new();
     while begin.elapsed() < duration {
         let one = Instant::now();
         let at = (times.len() as u64 * 1024) % (4 << 20);

@@ -60,7 +60,8 @@ async fn main() {
     if arguments.against.is_some() {
         return compare(&arguments).await;
     }
-    let (listen, data) = (&arguments.listen, arguments.data.clone());
+    let listen = &arguments.listen;
+    let data = arguments.data.clone();
     let subject = node::BenchNode::start(listen, data, arguments.tiebeamd.clone());
     let connector = client::Connector::new(subject.address, &subject.data, &subject.password);
     node::fill_config(&connector, arguments.lines).await;
@@ -109,7 +110,8 @@ fn print_row(load: Load, clients: usize, rounds: &mut [(Measurement, disk::DiskS
 
 /// Compares two builds. Each run uses a fresh node, and the builds alternate in going first.
 async fn compare(arguments: &Arguments) {
-    let (programs, mut pairs) = ([&arguments.against, &arguments.tiebeamd], Vec::new());
+    let programs = [&arguments.against, &arguments.tiebeamd];
+    let mut pairs = Vec::new();
     for round in 0..arguments.rounds {
         let mut pair = [0.0; 2];
         for which in [round % 2, 1 - round % 2] {

@@ -252,7 +252,8 @@ fn wrong_imports(manifest: &Manifest, allowed: &[&str]) -> Vec<String> {
     let ours = |name: &&String| IMPORTS.iter().any(|(known, _)| known == name);
     let pure = PURE.contains(&manifest.name.as_str());
     let impure = |name: &&String| pure && IMPURE.contains(&name.as_str());
-    let (depends, by_tests) = (&manifest.dependencies, &manifest.dev_dependencies);
+    let depends = &manifest.dependencies;
+    let by_tests = &manifest.dev_dependencies;
     let row = TEST_IMPORTS.iter().find(|(name, _)| *name == manifest.name);
     let by_tests_allowed = row.map_or(&[][..], |(_, more)| more);
     let not = |list: &[&str], name: &String| !list.contains(&name.as_str());

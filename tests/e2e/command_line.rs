@@ -21,7 +21,8 @@ pub struct Shell<'a> {
 impl<'a> Shell<'a> {
     /// Creates a shell that logs in as `admin`.
     pub fn new(node: &'a TestNode) -> Shell<'a> {
-        let (program, password_file) = (client_program(), node.password_file.clone());
+        let program = client_program();
+        let password_file = node.password_file.clone();
         Shell { node, program, user: "admin", password_file }
     }
 

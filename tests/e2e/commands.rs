@@ -255,7 +255,8 @@ fn tree_params(mark: &ProcessTag) -> Value {
 
 #[test]
 fn a_timeout_kills_the_process_tree() {
-    let (node, mark) = (start(), ProcessTag::new());
+    let node = start();
+    let mark = ProcessTag::new();
     let mut params = tree_params(&mark);
     // The timeout is long enough for a busy machine to start all the processes.
     params["timeout_s"] = json!(8);
@@ -271,7 +272,8 @@ fn a_timeout_kills_the_process_tree() {
 
 #[test]
 fn cancelling_a_job_kills_the_process_tree() {
-    let (node, mark) = (start(), ProcessTag::new());
+    let node = start();
+    let mark = ProcessTag::new();
     let id = start_command(&node, tree_params(&mark));
     mark.await_processes(TREE_SIZE);
     let cancelled = node.call(&node.admin(), "job_cancel", json!([id]));
@@ -286,7 +288,8 @@ fn cancelling_a_job_kills_the_process_tree() {
 
 #[test]
 fn a_program_that_ignores_sigterm_is_killed_after_the_grace_period() {
-    let (node, mark) = (start(), ProcessTag::new());
+    let node = start();
+    let mark = ProcessTag::new();
     let mut params = script("trap '' TERM; echo ready; sleep 600; sleep 600; sleep 600");
     params["env"] = mark.env();
     params["timeout_s"] = json!(4);
@@ -297,7 +300,8 @@ fn a_program_that_ignores_sigterm_is_killed_after_the_grace_period() {
 
 #[test]
 fn a_deadline_ends_the_job_and_its_command() {
-    let (node, mark) = (start(), ProcessTag::new());
+    let node = start();
+    let mark = ProcessTag::new();
     let kwargs = json!({"params": tree_params(&mark), "deadline_s": 3});
     let result = node.call(&node.admin(), "job_exec", json!(["command_run", kwargs]));
     let result = result.expect("a result object");
@@ -342,7 +346,8 @@ fn assert_done_once(node: &TestNode, id: &str, count: &Path) {
 
 #[test]
 fn a_command_survives_daemon_crashes_and_restarts() {
-    let (mut node, mark) = (start(), ProcessTag::new());
+    let mut node = start();
+    let mark = ProcessTag::new();
     let (id, count) = start_counted(&node, &mark);
     for _ in 0..2 {
         node.kill9();
@@ -374,7 +379,8 @@ fn concurrent_commands_each_run_once_across_a_crash() {
 
 #[test]
 fn a_command_that_ended_while_no_daemon_ran_is_reported() {
-    let (mut node, mark) = (start(), ProcessTag::new());
+    let mut node = start();
+    let mark = ProcessTag::new();
     let (id, count) = start_counted(&node, &mark);
     node.kill9();
     open_gate(&count);
@@ -385,7 +391,8 @@ fn a_command_that_ended_while_no_daemon_ran_is_reported() {
 
 #[test]
 fn a_cancel_reaches_a_command_that_an_earlier_daemon_started() {
-    let (mut node, mark) = (start(), ProcessTag::new());
+    let mut node = start();
+    let mark = ProcessTag::new();
     let id = start_command(&node, tree_params(&mark));
     mark.await_processes(TREE_SIZE);
     node.kill9();
@@ -397,7 +404,8 @@ fn a_cancel_reaches_a_command_that_an_earlier_daemon_started() {
 
 #[test]
 fn a_command_whose_shim_was_killed_is_in_doubt_and_never_run_again() {
-    let (mut node, mark) = (start(), ProcessTag::new());
+    let mut node = start();
+    let mark = ProcessTag::new();
     let (id, count) = start_counted(&node, &mark);
     let found = node.shims();
     assert_eq!(found.len(), 1, "{found:?}");
@@ -418,7 +426,8 @@ fn a_command_whose_shim_was_killed_is_in_doubt_and_never_run_again() {
 /// An indeterminate job records its command's late result, even if a restarted daemon observes it.
 #[test]
 fn a_late_command_result_is_added_to_an_indeterminate_job() {
-    let (mut node, mark) = (start(), ProcessTag::new());
+    let mut node = start();
+    let mark = ProcessTag::new();
     let (id, _) = start_counted(&node, &mark);
     let shim = node.shims()[0];
     // A stopped shim simulates a machine that is out of memory or has a hung disk.

@@ -96,7 +96,8 @@ fn init_refuses_a_non_empty_directory() {
     let (address, folder) = allocate_address_and_dir();
     let existing = folder.join("kept");
     std::fs::write(&existing, "kept").expect("a file");
-    let (data, listen) = (folder.display().to_string(), address.to_string());
+    let data = folder.display().to_string();
+    let listen = address.to_string();
     let arguments = ["init", "--node-id", "11", "--name", "n11", "--cluster", "c"];
     let location = ["--data", data.as_str(), "--listen", listen.as_str()];
     let refused = tiebeamd(&[&arguments[..], &location[..]].concat());
@@ -114,7 +115,8 @@ fn init_refuses_a_non_empty_directory() {
 #[test]
 fn init_rejects_invalid_ids_and_names() {
     let (address, folder) = allocate_address_and_dir();
-    let (data, listen) = (folder.join("d").display().to_string(), address.to_string());
+    let data = folder.join("d").display().to_string();
+    let listen = address.to_string();
     let base_args = ["init", "--data", &data, "--listen", &listen];
     for wrong in [
         ["--node-id", "0", "--name", "n11", "--cluster", "c"],

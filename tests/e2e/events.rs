@@ -8,7 +8,8 @@ use tiebeam_tests::{Options, TestNode};
 #[test]
 fn progress_events_reach_only_authorized_subscribers() {
     let node = TestNode::start(Options::default());
-    let (admin, dave) = (node.admin(), node.create_user("dave", 1005, "exausers"));
+    let admin = node.admin();
+    let dave = node.create_user("dave", 1005, "exausers");
     let follow = |jobs: &str| json!([{"jobs": jobs, "kinds": ["progress"]}]);
     let id = node.call(&admin, "subscribe", follow("mine")).expect("an id");
     let his = node.call(&dave, "subscribe", follow("all")).expect("an id");
@@ -26,7 +27,8 @@ fn progress_events_reach_only_authorized_subscribers() {
 #[test]
 fn a_master_change_emits_an_event() {
     let cluster = TestCluster::start(3, &Options::default());
-    let (was, admin) = (cluster.master(), cluster.admin());
+    let was = cluster.master();
+    let admin = cluster.admin();
     cluster.output("master_change", json!({}));
     let found = eventually("the new master tells of itself", || {
         let led = cluster.master();

@@ -84,8 +84,8 @@ fn two_verifiers_agree_on_200_random_changes() {
         return;
     }
     run(&mut command("ruby", &[VERIFIER, "--vectors", PAGE]), "").ok();
-    let (mut seed, mut cluster) =
-        (IncidentRng::new(200), KillOnDropCluster(TestCluster::start(2, &options())));
+    let mut seed = IncidentRng::new(200);
+    let mut cluster = KillOnDropCluster(TestCluster::start(2, &options()));
     generate_history(&mut cluster);
     let intact = stop_when_written(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
     let node = &cluster.nodes[0];
@@ -108,7 +108,8 @@ fn two_verifiers_agree_on_200_random_changes() {
         let link = ours["computed_head"].as_str().filter(|_| ours["verified"] == true);
         // Tampering shows either as a problem or as a different last link.
         if link != theirs.strip_prefix("ok ") || (link == head.as_str()) != *is_harmless {
-            let (copy, problem) = (copy.display(), &ours["first_problems"][0]["what"]);
+            let copy = copy.display();
+            let problem = &ours["first_problems"][0]["what"];
             wrong.push(format!("{what}, {copy}\n  tiebeam: {link:?} {problem}\n  ruby: {theirs}"));
         }
     }

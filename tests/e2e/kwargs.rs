@@ -144,7 +144,8 @@ fn a_dry_run_shows_the_plan_and_changes_nothing() {
 #[test]
 fn a_volatile_read_leaves_no_record() {
     let node = TestNode::start(Options::default());
-    let (admin, eve) = (node.admin(), node.create_user("eve", 1003, "exaadm"));
+    let admin = node.admin();
+    let eve = node.create_user("eve", 1003, "exaadm");
     let done = exec(&node, "node_list", json!({"volatile": true})).expect("a result");
     let id = done["result_jobid"].as_str().expect("an id").to_owned();
     let number = id.strip_prefix("11.v").expect("the form 11.v7");

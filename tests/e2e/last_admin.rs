@@ -19,7 +19,8 @@ fn one_admin_survives_concurrent_mutual_deletion() {
         let both = [survivor.clone(), (name.clone(), Login::basic(&name, &password))];
         let ends = std::thread::scope(|scope| {
             let race = [0, 1].map(|me| {
-                let (both, node) = (&both, &node);
+                let both = &both;
+                let node = &node;
                 scope.spawn(move || {
                     let params = json!({"params": {"username": both[1 - me].0}});
                     let mut wire = node.connect();

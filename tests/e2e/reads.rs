@@ -20,7 +20,8 @@ fn fill_a_segment(node: &TestNode) -> (Vec<String>, u64) {
             json!({"path": format!("app/n{nth}"), "value": incompressible_text(nth)}),
         );
     }
-    let (mut wire, mut ids) = (node.connect(), Vec::new());
+    let mut wire = node.connect();
+    let mut ids = Vec::new();
     while index_files(&node.data).is_empty() {
         let params = json!({"path": format!("app/n{}", ids.len() as u64 % VALUES)});
         let read = wire.call(&node.admin(), "job_exec", json!(["config_get", {"params": params}]));
@@ -92,7 +93,8 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let changes = json!({"history": {"reads_keep_count": 100}, "jobs": {"deadline_s": 1}});
     node.output("general_settings", json!({"changes": changes}));
     let (ids, in_segment) = fill_a_segment(&node);
-    let (first, last) = (&ids[0], &ids[ids.len() - 1]);
+    let first = &ids[0];
+    let last = &ids[ids.len() - 1];
     let last_index = gauge(&node, "tiebeam_chain_index");
     let full = gauge(&node, "tiebeam_history_bytes");
 

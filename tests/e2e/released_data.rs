@@ -85,7 +85,8 @@ fn every_recorded_folder_replays_to_the_same_states() {
 
 #[track_caller]
 fn assert_replay_matches(data: &Path, then: &Value, name: &str) {
-    let (now, then) = (state_digests(data), then.as_object().expect("states"));
+    let now = state_digests(data);
+    let then = then.as_object().expect("states");
     assert!(then.len() > 2, "{name}: only {} states", then.len());
     for (index, digest) in then {
         assert_eq!(now.get(index), Some(digest), "{name}: State at {index}");
@@ -110,7 +111,8 @@ pub fn recorded_node(name: &str, options: Options) -> TestNode {
 #[test]
 fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
     // After the upgrade, one node's allow list excludes a program that the node ran before.
-    let (place, mut allowed) = (IncidentRng::new(18).below(2), ["/bin/echo"; 2]);
+    let place = IncidentRng::new(18).below(2);
+    let mut allowed = ["/bin/echo"; 2];
     allowed[place] = "/bin/false";
     let nodes = [0, 1].map(|at| {
         recorded_node(&format!("v1/{}", node_name(at)), options().set("exec.allow", allowed[at]))
@@ -121,7 +123,8 @@ fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
         cluster.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
     });
     assert_eq!(cluster.output("config_get", json!({"path": "app/late/n"})), 14);
-    let (ever, step) = (json!({"since": "2020-01-01T00:00:00Z"}), ["cluster", "feature_level"]);
+    let ever = json!({"since": "2020-01-01T00:00:00Z"});
+    let step = ["cluster", "feature_level"];
     let answer = wait_for_facts(&cluster, ever.clone(), &[&step]);
     answer.assert_in_order(&[
         &["admin", "user_create", "alice"],

@@ -36,7 +36,8 @@ fn acknowledged_jobs_survive_a_crash() {
     let acknowledged = Acknowledged::default();
     std::thread::scope(|scope| {
         for writer in 0..4 {
-            let (node, acknowledged) = (&node, &acknowledged);
+            let node = &node;
+            let acknowledged = &acknowledged;
             scope.spawn(move || write_until_the_crash(node, writer, acknowledged));
         }
         eventually("some are acknowledged", || {

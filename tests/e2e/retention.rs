@@ -8,7 +8,8 @@ use tiebeam_tests::{Options, TestNode, gauge};
 
 /// Sets values in batches until `revision` is reached. Returns each revision's path and value.
 fn write_until(node: &TestNode, revision: u64) -> BTreeMap<u64, (String, u64)> {
-    let (mut wire, mut written) = (node.connect(), BTreeMap::new());
+    let mut wire = node.connect();
+    let mut written = BTreeMap::new();
     let mut value = 0;
     while written.last_key_value().is_none_or(|(newest, _)| *newest < revision) {
         let calls: Vec<Value> = (0..100)

@@ -32,13 +32,16 @@ enum ManualStep {
 
 /// Parses the steps of a page. The error is the line number of a block without an `on` directive.
 fn parse_steps(text: &str) -> Result<Vec<ManualStep>, usize> {
-    let (mut steps, mut place, mut block) = (Vec::new(), None, None::<String>);
+    let mut steps = Vec::new();
+    let mut place = None;
+    let mut block = None::<String>;
     for (at, line) in text.lines().enumerate() {
         let line = line.trim_start();
         let directive = line.strip_prefix("<!-- ").and_then(|line| line.strip_suffix(" -->"));
         match (&mut block, line) {
             (Some(_), "```") => {
-                let (on, script) = (place.take().ok_or(at)?, block.take().unwrap_or_default());
+                let on = place.take().ok_or(at)?;
+                let script = block.take().unwrap_or_default();
                 steps.push(ManualStep::Run { on, script });
             }
             (Some(script), line) => script.push_str(&format!("{line}\n")),
@@ -173,7 +176,8 @@ impl ManualRunner {
                     on.iter().for_each(|on| drop(self.run(on, &script)));
                 }
                 ManualStep::Copy { from, to } => {
-                    let (from, to) = (self.local_path(&from), self.local_path(&to));
+                    let from = self.local_path(&from);
+                    let to = self.local_path(&to);
                     fs::copy(&from, to).unwrap_or_else(|error| panic!("{from:?}: {error}"));
                 }
                 ManualStep::Let { word, on, script } => {

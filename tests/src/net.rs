@@ -73,7 +73,8 @@ impl TestNetwork {
         ip(&["-n", &hub, "link", "add", "br0", "type", "bridge"]);
         ip(&["-n", &hub, "link", "set", "br0", "up"]);
         for host in self.hosts() {
-            let (one, link) = (self.namespace(host), format!("v{host}"));
+            let one = self.namespace(host);
+            let link = format!("v{host}");
             ip(&["netns", "add", &one]);
             let peer = ["type", "veth", "peer", "name", "eth0", "netns", &one];
             ip(&[&["-n", &hub, "link", "add", &link], &peer[..]].concat());
@@ -130,7 +131,8 @@ impl TestNetwork {
     /// Drops all packets from `from` to `to`. The reverse direction stays open.
     #[track_caller]
     pub fn cut(&self, from: usize, to: usize) {
-        let (from, to) = (address(host_of(from)), address(host_of(to)));
+        let from = address(host_of(from));
+        let to = address(host_of(to));
         self.nft(&format!("add rule bridge faults way ip saddr {from} ip daddr {to} drop"));
     }
 
@@ -161,7 +163,8 @@ impl TestNetwork {
     /// Limits each node's link to `kbit` and queues excess traffic for up to `latency_ms`.
     #[track_caller]
     pub fn limit_bandwidth(&self, kbit: u32, latency_ms: u32) {
-        let (rate, latency) = (format!("{kbit}kbit"), format!("{latency_ms}ms"));
+        let rate = format!("{kbit}kbit");
+        let latency = format!("{latency_ms}ms");
         for host in 1..=self.nodes {
             let way = ["-n", &self.hub(), "qdisc", "replace", "dev", &format!("v{host}")];
             let how = ["root", "tbf", "rate", &rate, "burst", "16kb", "latency", &latency];

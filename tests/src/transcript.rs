@@ -21,7 +21,8 @@ pub struct Step {
 /// The steps of a document.
 pub fn parse_steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    let (mut inside, mut continued) = (false, false);
+    let mut inside = false;
+    let mut continued = false;
     for (at, line) in text.lines().enumerate() {
         if line.starts_with("```") {
             inside = line == "```console";

@@ -63,7 +63,8 @@ impl UnmergedHashChainLines {
             }
         }
         self.same_file = true;
-        let (path, first_line) = (path.to_owned(), line);
+        let path = path.to_owned();
+        let first_line = line;
         self.runs.push(ConsecutiveHashChainLines {
             path,
             first_line,
@@ -78,7 +79,8 @@ impl UnmergedHashChainLines {
     /// Checks that the lines of all files are one chain.
     pub(super) fn join_and_verify(mut self) -> MergedHashChain {
         self.runs.sort_by_key(|run| run.first);
-        let (mut findings, mut before) = (Vec::new(), None::<&ConsecutiveHashChainLines>);
+        let mut findings = Vec::new();
+        let mut before = None::<&ConsecutiveHashChainLines>;
         for run in &self.runs {
             let wrong = before
                 .map_or_else(|| check_genesis_link(run), |before| check_runs_connect(before, run));
@@ -111,7 +113,8 @@ fn check_runs_connect(
         return Some((run.first, format!("record {} has a second line", run.first)));
     }
     if run.first > before.last + 1 {
-        let (from, to) = (before.last + 1, run.first - 1);
+        let from = before.last + 1;
+        let to = run.first - 1;
         return Some((from, format!("the lines of records {from} to {to} are missing before it")));
     }
     let wrong = run.previous != before.this;

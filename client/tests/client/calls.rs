@@ -84,7 +84,8 @@ async fn http_2_is_spoken_with_a_member_that_offers_it() {
 
 #[tokio::test]
 async fn a_redirect_to_another_ca_or_to_plain_http_gets_no_credentials() {
-    let (ca, other) = (Ca::new("ours"), Ca::new("theirs"));
+    let ca = Ca::new("ours");
+    let other = Ca::new("theirs");
     let thief = other.start(|_| Reply::Result(json!("11.1"))).await;
     let there = thief.url.clone();
     let member = ca.start(move |_| Reply::Redirect(there.clone())).await;
@@ -98,7 +99,8 @@ async fn a_redirect_to_another_ca_or_to_plain_http_gets_no_credentials() {
 
 #[tokio::test]
 async fn a_wrong_ca_file_fails_without_retries() {
-    let (ca, other) = (Ca::new("here"), Ca::new("elsewhere"));
+    let ca = Ca::new("here");
+    let other = Ca::new("elsewhere");
     let member = ca.start(|_| Reply::Result(json!([]))).await;
     let patient = Client::builder().url(&member.url).ca_file(&other.file).user("admin");
     let patient = patient.password(Secret::new("x")).retry_for(Duration::from_secs(86_400));
@@ -116,7 +118,8 @@ fn discovering_client(ca: &Ca, url: &str) -> Client {
 
 #[tokio::test]
 async fn a_client_fails_over_to_discovered_members() {
-    let (ca, foreign) = (Ca::new("learned"), Ca::new("learned-foreign"));
+    let ca = Ca::new("learned");
+    let foreign = Ca::new("learned-foreign");
     let thief = foreign.start(|_| Reply::Result(json!([]))).await;
     let other = ca.start(|_| Reply::Result(json!(["x"]))).await;
     let bare = |stub: &Stub| stub.url.trim_start_matches("https://").to_owned();
@@ -420,7 +423,8 @@ async fn cancelling_next_loses_no_events() {
     let polls = AtomicUsize::new(0);
     let asked = Arc::new(tokio::sync::Notify::new());
     let (go_on, waits) = std::sync::mpsc::channel::<()>();
-    let (is_asked, waits) = (asked.clone(), Mutex::new(waits));
+    let is_asked = asked.clone();
+    let waits = Mutex::new(waits);
     let member = ca
         .start(move |request| {
             if request.method() == "subscribe" {

@@ -316,7 +316,8 @@ fn login_stores_the_certificate_and_logout_clears_an_expired_token() {
     };
     let pair = rcgen::KeyPair::generate().unwrap();
     let alice = rcgen::CertificateParams::new(Vec::new()).unwrap().self_signed(&pair).unwrap();
-    let (cert, key) = (file("alice.crt", alice.pem()), file("alice.key", pair.serialize_pem()));
+    let cert = file("alice.crt", alice.pem());
+    let key = file("alice.key", pair.serialize_pem());
     let (_, err, status) = cluster.run(&["login", "--cert", &cert, "--key", &key]);
     assert_eq!(status, 0, "{err}");
     let stored = std::fs::read_to_string(cluster.home.join(".config/tiebeam/client.yaml")).unwrap();

@@ -114,11 +114,13 @@ impl Ca {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let stub = Stub { url, requests: Arc::default() };
-        let (requests, acceptor) = (stub.requests.clone(), self.acceptor(protocols));
+        let requests = stub.requests.clone();
+        let acceptor = self.acceptor(protocols);
         let behaviour: Arc<Behaviour> = Arc::new(behaviour);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, requests) = (acceptor.clone(), requests.clone());
+                let acceptor = acceptor.clone();
+                let requests = requests.clone();
                 let behaviour = behaviour.clone();
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(stream).await {
@@ -173,7 +175,8 @@ async fn handle_request(
     behaviour: Arc<Behaviour>,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
 ) -> Result<Response<Full<Bytes>>, std::io::Error> {
-    let (verb, version) = (request.method().to_string(), request.version());
+    let verb = request.method().to_string();
+    let version = request.version();
     let authorization = request
         .headers()
         .get("authorization")

@@ -299,7 +299,8 @@ fn secret_schema_pointer(
     covered: &ConfigPath,
     place: &ConfigPath,
 ) -> Option<String> {
-    let (mut part, mut pointer) = (schema, String::new());
+    let mut part = schema;
+    let mut pointer = String::new();
     for name in place.segments().skip(covered.depth()) {
         match part["properties"].get(&*name) {
             Some(below) => {

@@ -156,7 +156,8 @@ mod tests {
         assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::Same("11.1".into()));
         assert_eq!(ids.look_up("a", &key(old, "e")), RequestIdLookup::Other);
         assert_eq!(ids.look_up("b", &key(old, "d")), RequestIdLookup::New);
-        let (clock_us, wall) = (REQUEST_ID_AGE_US + 1, Time(i64::MAX));
+        let clock_us = REQUEST_ID_AGE_US + 1;
+        let wall = Time(i64::MAX);
         assert!(!ids.is_expired(old, clock_us, wall), "nothing fell out yet");
         ids.insert("a", &key("x", "d"), "11.2".into(), clock_us, wall);
         assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::New);

@@ -46,7 +46,9 @@ impl State {
     /// The State at index 1: one member, the built-in groups, users `root` and `admin`.
     pub fn from_genesis(genesis: &InitialClusterParams) -> Result<State, ConfigTreeError> {
         let g = genesis;
-        let (node, name, address) = (&g.node.0, &g.node.1, &g.node.2);
+        let node = &g.node.0;
+        let name = &g.node.1;
+        let address = &g.node.2;
         let groups: serde_json::Map<String, Value> = BUILT_IN_GROUPS
             .iter()
             .map(|(name, id)| ((*name).to_owned(), json!({"id": id})))

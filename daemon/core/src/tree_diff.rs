@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn diff_below_an_overlong_name_can_be_undone() {
-        let (app, name) = (ConfigPath::parse("app").unwrap(), "n".repeat(PATH_BYTES_MAX));
+        let app = ConfigPath::parse("app").unwrap();
+        let name = "n".repeat(PATH_BYTES_MAX);
         let with = |value: Value| json!({ name.as_str(): value, "b": 2 });
         let old = ConfigTree::new().set(&app, &with(json!({"a": 1})), 1).unwrap();
         let new = old.set(&app, &with(json!(5)), 2).unwrap();

@@ -58,7 +58,8 @@ impl DeviceAdviceRule {
         &self,
         devices: impl Iterator<Item = &'a [PastDeviceAction]>,
     ) -> (usize, usize) {
-        let (mut worked, mut all) = (0, 0);
+        let mut worked = 0;
+        let mut all = 0;
         for acts in devices {
             for (at, act) in acts.iter().enumerate() {
                 let followed = act.advice.as_ref() == Some(&self.name);

@@ -84,7 +84,8 @@ impl<'a> DeviceSelectorResolver<'a> {
             let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
             return Err(RpcError::invalid(self.field, why));
         }
-        let (mut chosen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
+        let mut chosen = BTreeSet::new();
+        let mut excluded = BTreeSet::new();
         for item in split_selectors(lists) {
             match item.strip_prefix('!') {
                 Some(item) => excluded.extend(self.expand_selector(item)?),

@@ -70,8 +70,8 @@ impl<'a> DeviceRestartTracker<'a> {
         // If the boot id is unchanged, the machine did not restart, and unanswered polls only mean
         // that the network was down.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
-        let (down_s, up_s) =
-            (self.device.entry.shutdown_timeout_s(), self.device.entry.boot_timeout_s());
+        let down_s = self.device.entry.shutdown_timeout_s();
+        let up_s = self.device.entry.boot_timeout_s();
         // Treat a machine that no longer answers SSH as restarting. Escalating to the next restart
         // method would disturb that restart.
         let is_under_way = was_down || !self.is_machine_alive(status);

@@ -211,7 +211,8 @@ fn has_problem(row: &Value) -> bool {
 
 fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
-    let (mut why, mut bad) = (Vec::new(), 0);
+    let mut why = Vec::new();
+    let mut bad = 0;
     for check in checks {
         let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
             Ok(value) => {

@@ -56,7 +56,8 @@ impl DeviceRegistry {
         find_entry(&self.credentials, ("credential", "credential"), &credential)?;
         let address = ValidatedNetworkAddress::parse(&address)
             .map_err(|why| RpcError::invalid("address", why))?;
-        let (address, credential) = (address.with_default_port(Some(443)), Some(credential));
+        let address = address.with_default_port(Some(443));
+        let credential = Some(credential);
         let bmc =
             Some(BmcConnectionSettings { address, credential, ..BmcConnectionSettings::default() });
         let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };

@@ -107,7 +107,8 @@ pub fn admit_job_call<F: FaultInjector>(
     };
     let is_read_only = kwargs.dry_run && declaration.supports_dry_run;
     let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
-    let (needs, locks) = (Arc::new(needs), locks.into());
+    let needs = Arc::new(needs);
+    let locks = locks.into();
     let call_digest = match kwargs.request_id {
         None => String::new(),
         Some(_) if faults.should_skip_step(SkippableExecutorStep::DigestCall) => String::new(),
@@ -215,7 +216,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
     }
 
     fn start_condition(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
-        let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
+        let not_before = self.kwargs.not_before;
+        let is_patient = self.declaration.is_patient;
         let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
         let within_us =
             not_before.map_or(deferred_jobs::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
@@ -364,9 +366,10 @@ mod tests {
 
     #[test]
     fn inflight_locks_conflict_until_released() {
-        let (state, mut inflight_locks) = (State::default(), ProposedJobLocks::default());
-        let (one, other) =
-            ([JobPathLock::write("a")], [JobPathLock::read("a"), JobPathLock::write("b")]);
+        let state = State::default();
+        let mut inflight_locks = ProposedJobLocks::default();
+        let one = [JobPathLock::write("a")];
+        let other = [JobPathLock::read("a"), JobPathLock::write("b")];
         assert!(inflight_locks.reserve(&state, &one));
         assert!(!inflight_locks.reserve(&state, &other));
         inflight_locks.release(&one);
@@ -375,7 +378,8 @@ mod tests {
 
     #[test]
     fn repeatedly_stale_job_ends_as_a_conflict() {
-        let (state, mut attempts) = (State::default(), JobReplanCounter::default());
+        let state = State::default();
+        let mut attempts = JobReplanCounter::default();
         for _ in 0..REPLANS_MAX {
             assert!(attempts.replans_exhausted_result(1).is_none());
             assert_eq!(

@@ -277,7 +277,10 @@ fn decode_journal_line<P: DeserializeOwned>(line: &[u8]) -> Option<JournalLine<P
 
 impl<P> Default for CommandJournalSummary<P> {
     fn default() -> CommandJournalSummary<P> {
-        let (intent, running, program, ended) = (None, None, None, None);
+        let intent = None;
+        let running = None;
+        let program = None;
+        let ended = None;
         CommandJournalSummary {
             intent,
             running,

@@ -511,7 +511,8 @@ mod tests {
             let mut plan = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
             plan.writes =
                 vec![PlannedStateWrite::Set { path: "app/a".into(), value: value.into() }];
-            let (submission, times) = (fixture::config_set_submission(state), Default::default());
+            let submission = fixture::config_set_submission(state);
+            let times = Default::default();
             let run = SingleEntryJobProposal { submission, plan, times };
             fixture::apply_next_entry(state, Body::RunOnce(Box::new(run)));
         };

@@ -329,7 +329,8 @@ mod tests {
     fn silent_node_is_awaited_until_the_command_times_out() {
         let mut state = running_state();
         let Body::Intent(begun) = command_intent_entry(11) else { panic!("an intent") };
-        let (key, digest) = (begun.key.clone(), begun.digest.clone());
+        let key = begun.key.clone();
+        let digest = begun.digest.clone();
         apply_next_entry(&mut state, Body::Intent(begun));
         let asks =
             |state: &State, node| next_command_action(state, (1, &key), &digest, false, node);

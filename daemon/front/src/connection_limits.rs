@@ -212,7 +212,8 @@ mod tests {
     #[test]
     fn bodies_together_are_bounded() {
         let admission = ApiConnectionLimiter::new();
-        let (mut one, mut two) = (admission.new_body_permit(), admission.new_body_permit());
+        let mut one = admission.new_body_permit();
+        let mut two = admission.new_body_permit();
         assert!(one.try_add(BODIES_BYTES_MAX - 10));
         assert!(!two.try_add(11));
         assert!(two.try_add(10));

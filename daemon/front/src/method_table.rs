@@ -301,7 +301,8 @@ fn id_restoring_sender(
         return out.clone();
     }
     let (sender, mut messages) = mpsc::channel::<Box<RawValue>>(1);
-    let (out, id) = (out.clone(), id.clone());
+    let out = out.clone();
+    let id = id.clone();
     tokio::spawn(async move {
         let mut first = true;
         loop {

@@ -384,7 +384,8 @@ async fn run_rpc_message(
 ) -> HttpResponse {
     let shared = &connection.shared;
     let service = &shared.service;
-    let (peer, node_id) = (&connection.peer, service.node_id());
+    let peer = &connection.peer;
+    let node_id = service.node_id();
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
     let context = Arc::new(RequestContext::new(connection, caller, Arc::new(facts)));

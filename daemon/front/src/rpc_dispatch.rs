@@ -112,7 +112,8 @@ impl RequestContext {
         facts: Arc<RequestFacts>,
     ) -> RequestContext {
         let shared = Arc::clone(&connection.shared);
-        let (source, stop) = (connection.peer.login_source(), shared.drain.stop_token().clone());
+        let source = connection.peer.login_source();
+        let stop = shared.drain.stop_token().clone();
         RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
 
@@ -181,7 +182,8 @@ impl RequestContext {
 
     /// Runs the calls in order and independently. A failed call yields a fault at its position.
     async fn multicall(&self, params: &Params) -> Result<Value, RpcError> {
-        let (mut results, mut done) = (Vec::new(), false);
+        let mut results = Vec::new();
+        let mut done = false;
         let mut no_master = None;
         for call in extract_multicall_calls(params)? {
             let outcome = self.run_multicall_item(call).await;

@@ -92,7 +92,8 @@ fn admit_tcp_connection(
         return;
     };
     set_socket_options(&stream);
-    let (kind, shared) = (kind.clone(), Arc::clone(shared));
+    let kind = kind.clone();
+    let shared = Arc::clone(shared);
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
         match (kind, slot) {

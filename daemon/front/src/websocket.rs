@@ -238,7 +238,8 @@ impl WebSocketSession {
             stop: self.stop.clone(),
             response_charges: Arc::default(),
         });
-        let (session, context) = (&self, &context);
+        let session = &self;
+        let context = &context;
         let run = |id: Value, method: String, params| async move {
             session.call(context, &id, &method, params).await
         };

@@ -213,7 +213,8 @@ pub(crate) fn read_shim_frame<T: serde::de::DeserializeOwned>(
         from.read_exact(&mut bytes)?;
         usize::try_from(u64::from_le_bytes(bytes)).map_err(io::Error::other)
     };
-    let (json_bytes, input_bytes) = (length()?, length()?);
+    let json_bytes = length()?;
+    let input_bytes = length()?;
     if json_bytes > FRAME_JSON_BYTES_MAX || input_bytes > STDIN_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame beyond its limit"));
     }

@@ -94,7 +94,8 @@ pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
 ) -> Result<CommandResultAndOutput, CommandRunnerError> {
-    let (path, summary) = (dir.output_path(), dir.read_summary()?);
+    let path = dir.output_path();
+    let summary = dir.read_summary()?;
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
     let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
         .map_err(CommandRunnerError::wrap_file_error("read", &path))?;

@@ -130,7 +130,8 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
         return Ok(());
     }
     let name = CString::new(account.name.as_str()).map_err(error_context("the user's name"))?;
-    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    let uid = Uid::from_raw(account.uid);
+    let gid = Gid::from_raw(account.gid);
     initgroups(&name, gid).map_err(error_context("the user's groups"))?;
     setresgid(gid, gid, gid).map_err(error_context("the user's group"))?;
     setresuid(uid, uid, uid).map_err(error_context("the user"))

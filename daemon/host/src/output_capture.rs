@@ -454,7 +454,8 @@ mod tests {
     fn the_limit_keeps_the_beginning_and_the_very_end() {
         let folder = std::env::temp_dir().join(format!("tiebeam-capture-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        let (path, end) = (folder.join("output"), folder.join("output.end"));
+        let path = folder.join("output");
+        let end = folder.join("output.end");
         let redactor = Redactor::new(Vec::new(), b"");
         let limit = 2 * EXCERPT_BYTES as u64;
         let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
@@ -475,7 +476,8 @@ mod tests {
     fn a_small_limit_keeps_nothing_else() {
         let folder = std::env::temp_dir().join(format!("tiebeam-small-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        let (path, end) = (folder.join("output"), folder.join("output.end"));
+        let path = folder.join("output");
+        let end = folder.join("output.end");
         for (limit, shown) in [(0, "\n[13 bytes not shown]\n"), (5, "custo\n[8 bytes not shown]\n")]
         {
             let redactor = Redactor::new(Vec::new(), b"");
@@ -495,7 +497,8 @@ mod tests {
     fn tail_just_beyond_the_limit_joins_stored_output() {
         let folder = std::env::temp_dir().join(format!("tiebeam-joined-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
-        let (path, end) = (folder.join("output"), folder.join("output.end"));
+        let path = folder.join("output");
+        let end = folder.join("output.end");
         let shown = |limit: u64, text: &str| {
             let redactor = Redactor::new(Vec::new(), b"");
             let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();

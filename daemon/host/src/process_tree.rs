@@ -189,7 +189,8 @@ fn parse_cgroup_dir(mounts: &str, own: &str) -> Option<PathBuf> {
     let (root, mount) = mounts.lines().find_map(|line| {
         let (fields, kind) = line.split_once(" - ")?;
         let mut fields = fields.split(' ').skip(3);
-        let (root, mount) = (fields.next()?, fields.next()?);
+        let root = fields.next()?;
+        let mount = fields.next()?;
         (kind.split(' ').next() == Some("cgroup2")).then_some((root, mount))
     })?;
     // The mount may show only a part of the hierarchy (a container).

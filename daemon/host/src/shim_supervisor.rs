@@ -87,7 +87,8 @@ struct ShimArguments {
 
 impl ShimArguments {
     fn parse(mut from: impl Iterator<Item = OsString>) -> Option<ShimArguments> {
-        let (mut folder, mut nonce) = (None, None);
+        let mut folder = None;
+        let mut nonce = None;
         while let Some(name) = from.next() {
             match name.to_str()? {
                 "--dir" => folder = Some(PathBuf::from(from.next()?)),
@@ -239,11 +240,13 @@ impl<'a> CommandSupervisor<'a> {
         request: CommandSupervisorRequest,
         input: &[u8],
     ) -> io::Result<CommandSupervisor<'a>> {
-        let (output, end) = (dir.output_path(), dir.output_tail_path());
+        let output = dir.output_path();
+        let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
         let redactor = Redactor::new(request.secrets, secret_input);
         let capture = OutputCapture::create(&output, end, request.output_bytes_max, redactor)?;
-        let (started, started_us) = (Instant::now(), wall_clock_us());
+        let started = Instant::now();
+        let started_us = wall_clock_us();
         let timeout = request.timeout_us.map(Duration::from_micros);
         let (program, stdin, output_pipe) = spawn_launcher(dir, &request.launch, input)?;
         Ok(CommandSupervisor {

@@ -65,7 +65,8 @@ fn journal_start_intent(
     command: &CommandStartRequest,
 ) -> Result<Option<String>, CommandRunnerError> {
     dir.create()?;
-    let (job, key) = (command.job.clone(), command.key.clone());
+    let job = command.job.clone();
+    let key = command.key.clone();
     let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.decide_command_start(&command.digest, &NoFaults) {
         CommandStartDecision::OtherArguments => {
@@ -73,7 +74,8 @@ fn journal_start_intent(
         }
         CommandStartDecision::Begin => {
             let nonce = uuid::Uuid::now_v7().simple().to_string();
-            let (epoch, digest) = (command.epoch, command.digest.clone());
+            let epoch = command.epoch;
+            let digest = command.digest.clone();
             let at_us = wall_clock_us();
             journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
             return Ok(Some(nonce));
@@ -99,7 +101,8 @@ fn launch_and_confirm_shim(
     input: &[u8],
 ) -> Result<(), CommandRunnerError> {
     let mut child = spawn_shim(inner, dir, nonce)?;
-    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
     reap_in_background(inner, child);
     if let Some(mut pipe) = stdin {
         crash_point("command.spawned");
@@ -176,7 +179,8 @@ fn void_failed_start(
     command: &CommandStartRequest,
     error: CommandRunnerError,
 ) -> Result<(), CommandRunnerError> {
-    let (job, key) = (command.job.clone(), command.key.clone());
+    let job = command.job.clone();
+    let key = command.key.clone();
     let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.classify_failed_start(nonce) {
         FailedCommandStartOutcome::Void => {

@@ -193,10 +193,8 @@ impl ChildJobRequest {
         params: Value,
         child_options: &ChildJobOptions,
     ) -> ChildJobRequest {
-        let (params, child_options) = (
-            params.as_object().cloned().unwrap_or_default(),
-            ChildJobOptions { outlives_parent: false, ..child_options.clone() },
-        );
+        let params = params.as_object().cloned().unwrap_or_default();
+        let child_options = ChildJobOptions { outlives_parent: false, ..child_options.clone() };
         ChildJobRequest { job, params, key: job.to_owned(), deadline_s: 600, child_options }
     }
 }

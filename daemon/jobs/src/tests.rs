@@ -183,7 +183,8 @@ fn no_job_succeeds_if_one_of_its_commands_does_not() {
                     assert_eq!(plan.outcome, outcome, "{name} when {} is {result}", request.key);
                     let text = plan.error.unwrap_or_default();
                     assert!(text.contains(&format!("node {}", request.node)), "{name}: {text}");
-                    let (output, all) = (plan.output.unwrap(), baseline.output.clone().unwrap());
+                    let output = plan.output.unwrap();
+                    let all = baseline.output.clone().unwrap();
                     let nodes = |output: &Value| output.as_object().map(|map| map.len());
                     assert_eq!(nodes(&output), nodes(&all), "{name} loses the other nodes");
                     cases += 1;

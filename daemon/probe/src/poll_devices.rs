@@ -127,7 +127,8 @@ impl DevicePollContext {
         target: &ProbeTarget,
         credentials: &[String],
     ) -> DeviceCheckReport {
-        let (mut target, mut finding) = (target.clone(), DeviceCheckReport::default());
+        let mut target = target.clone();
+        let mut finding = DeviceCheckReport::default();
         for name in credentials {
             let credential = Some(name.clone());
             target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));

@@ -85,7 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_result_is_reused_while_it_is_fresh() {
-        let (memo, hour) = (ProbeResultCache::new(), Duration::from_secs(3600));
+        let memo = ProbeResultCache::new();
+        let hour = Duration::from_secs(3600);
         let later = |max_age| ProbeCacheFreshness { began: Instant::now() + hour, max_age };
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 1 }).await, 1);
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 2 }).await, 1);

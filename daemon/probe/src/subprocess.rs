@@ -81,7 +81,8 @@ pub async fn run_with_limits(
         })?;
         let mut group =
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let mut output = Vec::new();
+        let mut errors = Vec::new();
         let out = capture_pipe(child.stdout.take(), &mut output, bytes_max);
         let err = capture_pipe(child.stderr.take(), &mut errors, OUTPUT_BYTES_MAX);
         let exit = tokio::time::timeout(limit, async {

@@ -372,7 +372,8 @@ impl<D: Disk> RaftLogWriter<D> {
         self.buffer.clear();
         self.buffer.reserve(bytes);
         let current = &mut self.current;
-        let (generation, chain) = (current.head.generation, current.chain);
+        let generation = current.head.generation;
+        let chain = current.chain;
         let mut encoder = RaftLogRecordEncoder { buffer: &mut self.buffer, generation, chain };
         if !current.linked {
             let (previous_end, previous_chain) = self.previous;
@@ -492,8 +493,10 @@ impl ActiveRaftLogSegment {
         found: ScannedSegment,
         settings: &RaftLogSettings,
     ) -> Result<ActiveRaftLogSegment, DiskError> {
-        let (end, chain, max_index, linked) =
-            (found.end, found.chain, found.max_index, found.linked);
+        let end = found.end;
+        let chain = found.chain;
+        let max_index = found.max_index;
+        let linked = found.linked;
         let filled = found.file_len >= settings.first_segment_bytes;
         let capacity = if filled { found.file_len } else { settings.segment_bytes };
         let mut current =

@@ -121,7 +121,8 @@ impl RaftNode {
         let last = entries.last().map_or(floor, |entry| entry.position());
         let snapshot_index = snapshot.position.index;
         if floor.index > snapshot_index || last.index < snapshot_index {
-            let (floor, last) = (floor.index, last.index);
+            let floor = floor.index;
+            let last = last.index;
             return Err(RaftNodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
         // The commit index is not synced, so it may be lower than the snapshot's index. Raft would

@@ -398,7 +398,8 @@ fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
     if format_version(head)? != FORMAT {
         return None;
     }
-    let (voters, learners) = (word(40)? as usize, word(44)? as usize);
+    let voters = word(40)? as usize;
+    let learners = word(44)? as usize;
     if HEAD_FIXED + 8 * (voters + learners) + 4 != head_bytes {
         return None;
     }

@@ -473,7 +473,8 @@ mod tests {
             disk.ignore_syncs();
         }
         let mut acknowledged: Vec<u64> = Vec::new();
-        let (mut next, mut stopped) = (1, 0);
+        let mut next = 1;
+        let mut stopped = 0;
         for run in 0..6 {
             let mut node = settings(seed);
             node.node.run_nonce = rng.next_u64();

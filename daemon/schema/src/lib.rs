@@ -72,7 +72,8 @@ fn first_validator_error(
     value: &Value,
 ) -> Option<JsonSchemaViolation> {
     let error = checker.iter_errors(value).next()?;
-    let (place, rule) = (error.instance_path().to_string(), error.schema_path().to_string());
+    let place = error.instance_path().to_string();
+    let rule = error.schema_path().to_string();
     Some(JsonSchemaViolation { value_path: place, rule })
 }
 

@@ -289,7 +289,8 @@ mod tests {
             fail(&mut collection, "admin", &format!("10.0.0.7:{}", 1000 + n), n);
         }
         fail(&mut collection, "alice", "10.0.0.7:1", 600);
-        let (object, at) = (Some("user_create"), (700, Time(700)));
+        let object = Some("user_create");
+        let at = (700, Time(700));
         collection.add_event(
             AccessAuditEventKind::Denied,
             "admin",

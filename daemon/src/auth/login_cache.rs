@@ -189,7 +189,9 @@ mod tests {
         let key = cache.derive_cache_key("a", "b", 1);
         let calls: Vec<_> = (0..50)
             .map(|_| {
-                let (cache, verified, gate) = (cache.clone(), verified.clone(), gate.clone());
+                let cache = cache.clone();
+                let verified = verified.clone();
+                let gate = gate.clone();
                 tokio::spawn(async move {
                     let verify = || async {
                         verified.fetch_add(1, Ordering::Relaxed);

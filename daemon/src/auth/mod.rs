@@ -406,7 +406,8 @@ impl Authenticator {
 
     /// Looks up the operating system's user name for a uid.
     async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, LoginDenied> {
-        let (os_name, names) = (self.os_name, Arc::clone(&self.name_lookups));
+        let os_name = self.os_name;
+        let names = Arc::clone(&self.name_lookups);
         let lookup = async move {
             let permit = names.acquire_owned().await.ok()?;
             // The permit moves into the task, which continues even if the caller stops waiting.
@@ -519,10 +520,10 @@ impl Authenticator {
     ) {
         let collection =
             if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
-        let (after, is_user) =
-            (self.users.index_for_immediate_audit(), self.users.account_by_name(user).is_some());
-        let (at, context) =
-            ((self.now_ms(), wall_time()), audit_buffer::AuditBufferingHints { after, is_user });
+        let after = self.users.index_for_immediate_audit();
+        let is_user = self.users.account_by_name(user).is_some();
+        let at = (self.now_ms(), wall_time());
+        let context = audit_buffer::AuditBufferingHints { after, is_user };
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }

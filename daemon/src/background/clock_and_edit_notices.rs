@@ -19,7 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// clock offset that an operator accepted has been corrected. The function is called periodically,
 /// so a lost notice is sent again.
 pub async fn report_clock_status(engine: &Engine) {
-    let (state, own) = (engine.applied.state(), engine.identity.node_id);
+    let state = engine.applied.state();
+    let own = engine.identity.node_id;
     let clocks = &engine.cluster.clocks;
     if !engine.cluster.is_caught_up() || !clocks.has_enough_readings(&state) {
         return;

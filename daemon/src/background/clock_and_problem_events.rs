@@ -25,10 +25,12 @@ const SOLVED_AFTER: Duration = Duration::from_secs(60);
 
 /// Polls for events until the node stops.
 pub async fn run_event_detection(engine: Arc<Engine>) {
-    let (mut leadership, mut tracker) = (LeadershipTracker::default(), ProblemTracker::default());
-    let (mut role, mut clock) = (engine.role.clone(), ClockStepDetector::new());
-    let (mut touched, mut touching) =
-        (Instant::now(), tokio::task::spawn_blocking(last_run::record_still_alive));
+    let mut leadership = LeadershipTracker::default();
+    let mut tracker = ProblemTracker::default();
+    let mut role = engine.role.clone();
+    let mut clock = ClockStepDetector::new();
+    let mut touched = Instant::now();
+    let mut touching = tokio::task::spawn_blocking(last_run::record_still_alive);
     loop {
         role.mark_unchanged();
         if let Some(step_us) = clock.detect_step().filter(|_| engine.is_master()) {
@@ -108,8 +110,11 @@ impl ProblemTracker {
     ) -> Vec<NodeObservedClusterEvent> {
         let mut events = Vec::new();
         let mut emit = |event: &str, key: &str, text: &str| {
-            let (event, reason, text) = (event.to_owned(), Some(key.to_owned()), text.to_owned());
-            let (text, time) = (Some(text), wall_now());
+            let event = event.to_owned();
+            let reason = Some(key.to_owned());
+            let text = text.to_owned();
+            let text = Some(text);
+            let time = wall_now();
             events.push(NodeObservedClusterEvent {
                 event,
                 reason,
@@ -152,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_lasting_problem_is_reported_and_later_solved() {
-        let (mut troubles, begin) = (ProblemTracker::default(), Instant::now());
+        let mut troubles = ProblemTracker::default();
+        let begin = Instant::now();
         let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
             let problem = |text: &&str| NodeHealthProblem {
                 key: "disk",

@@ -230,7 +230,8 @@ async fn publish_revision(
             last.as_ref().map_or(state.revision, |(revision, _)| *revision),
         );
     }
-    let (directory, snapshot) = (folder.to_owned(), state.clone());
+    let directory = folder.to_owned();
+    let snapshot = state.clone();
     let cache = cache.clone();
     let written = tokio::task::spawn_blocking(move || {
         write_revision_files(

@@ -25,7 +25,8 @@ const WARN_PERCENT: u64 = 80;
 pub async fn enforce_retention(engine: Arc<Engine>) {
     let mut warned = false;
     loop {
-        let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(&engine));
+        let bytes = engine.history.disk_bytes();
+        let bytes_max = history_size_limit(&engine);
         let nearly_full = is_near_history_size_limit(bytes, bytes_max);
         if nearly_full && !warned {
             tracing::warn!(bytes, bytes_max, "the history is nearly as large as it may become");
@@ -117,7 +118,8 @@ async fn prune_read_records(engine: &Engine) {
 /// truncated. After the first truncation there is no warning, because it is then normal for the
 /// history to stay near its limit.
 pub fn size_warning(engine: &Engine) -> Option<String> {
-    let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(engine));
+    let bytes = engine.history.disk_bytes();
+    let bytes_max = history_size_limit(engine);
     let uncut = engine.applied.state().chain.floor_index <= 1;
     (uncut && is_near_history_size_limit(bytes, bytes_max)).then(|| {
         format!(

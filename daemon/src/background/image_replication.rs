@@ -38,13 +38,15 @@ pub async fn new_staging_dir(engine: &Engine) -> io::Result<FirmwareStagingDir> 
 /// Ensures that this node has a complete copy of `file`, and fetches it from another member if
 /// necessary.
 pub async fn ensure_local_copy(engine: &Engine, file: &FirmwareFileNameSizeHash) -> io::Result<()> {
-    let (_guard, digest) = (FETCH_LOCK.lock().await, file.sha256.clone());
+    let _guard = FETCH_LOCK.lock().await;
+    let digest = file.sha256.clone();
     if with_image_store(engine, move |image_store| Ok(image_store.has_intact_image(&digest)))
         .await?
     {
         return Ok(());
     }
-    let (settings, state) = (engine.settings.load_full(), engine.applied.state());
+    let settings = engine.settings.load_full();
+    let state = engine.applied.state();
     if settings.images.listen.is_none()
         && !state.voters().any(|(node, _)| node == engine.identity.node_id)
     {
@@ -69,7 +71,8 @@ async fn fetch_image(
     member: u64,
     file: &FirmwareFileNameSizeHash,
 ) -> io::Result<()> {
-    let (staging, digest) = (new_staging_dir(engine).await?, file.sha256.clone());
+    let staging = new_staging_dir(engine).await?;
+    let digest = file.sha256.clone();
     if !tiebeamd_store::blobs::is_digest(&digest) {
         return Err(io::ErrorKind::InvalidInput.into());
     }

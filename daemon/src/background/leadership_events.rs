@@ -48,7 +48,8 @@ fn new_member_event(
     reason: impl ToString,
     text: String,
 ) -> NodeObservedClusterEvent {
-    let (node, reason) = (Some(RaftId(member).node()), Some(reason.to_string()));
+    let node = Some(RaftId(member).node());
+    let reason = Some(reason.to_string());
     NodeObservedClusterEvent {
         event: kind.to_owned(),
         node,
@@ -61,8 +62,8 @@ fn new_member_event(
 
 /// Builds the event for a step of the master's wall clock.
 pub fn clock_step_event(engine: &Engine, step_us: i64) -> NodeObservedClusterEvent {
-    let (direction, seconds) =
-        (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
+    let direction = if step_us > 0 { "ahead" } else { "back" };
+    let seconds = rounded_s(step_us).abs();
     let text = format!("the master's clock was set {direction} by {seconds} s");
     new_member_event("clock_step", engine.cluster.raft_id, step_us, text)
 }
@@ -80,7 +81,8 @@ impl LeadershipTracker {
 
     /// Polls the role and the members once. On the master, it records the resulting events.
     pub async fn poll_and_record_events(&mut self, engine: &Engine) {
-        let (role, applied) = (*engine.role.borrow(), engine.applied.state().applied);
+        let role = *engine.role.borrow();
+        let applied = engine.applied.state().applied;
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
@@ -110,7 +112,8 @@ impl LeadershipTracker {
     }
 
     async fn record_election_events(&mut self, engine: &Engine, was_handed: bool, time: Time) {
-        let (cluster, applied) = (&engine.cluster, engine.applied.state().applied);
+        let cluster = &engine.cluster;
+        let applied = engine.applied.state().applied;
         let (reason, text) = self.election_reason(engine, was_handed);
         let before = self.last_leader.filter(|before| *before != cluster.raft_id);
         let other = before.map(|before| RaftId(before).node());
@@ -177,7 +180,9 @@ impl LeadershipTracker {
     /// Returns an event for each member that became unresponsive (`silent`) or responsive again
     /// (`back`) since the last poll.
     fn outage_events(&mut self, engine: &Engine) -> Vec<NodeObservedClusterEvent> {
-        let (state, cluster, mut events) = (engine.applied.state(), &engine.cluster, Vec::new());
+        let state = engine.applied.state();
+        let cluster = &engine.cluster;
+        let mut events = Vec::new();
         self.outages.retain(|member, _| state.member_by_raft_id(*member).is_some());
         let members = state.members.values().filter(|member| !member.joining);
         for member in members.map(|member| member.raft_id).filter(|id| *id != cluster.raft_id) {

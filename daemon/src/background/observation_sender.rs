@@ -82,7 +82,8 @@ async fn propose_pending_observations(engine: &Engine) -> bool {
         let Some(batch) = engine.observations.next_batch(own, state.applied) else {
             return true;
         };
-        let (file, last) = (batch.file.clone(), batch.rows.last().map_or(0, |row| row.number));
+        let file = batch.file.clone();
+        let last = batch.rows.last().map_or(0, |row| row.number);
         if !propose_via_master(engine, Body::Told(batch)).await {
             return false;
         }

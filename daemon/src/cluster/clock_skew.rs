@@ -103,7 +103,8 @@ impl ClockSkewMonitor {
 
     /// Logs the warnings if their number has changed.
     pub fn log_changed_warnings(&self, state: &State) {
-        let (now, mut reported) = (self.warnings(state), lock(&self.reported));
+        let now = self.warnings(state);
+        let mut reported = lock(&self.reported);
         // Compare only the counts, because the offsets in the messages keep changing.
         if now.len() != reported.len() {
             now.iter().for_each(|warning| tracing::warn!(warning, "clock"));
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn clock_step_is_suspect_with_fewer_than_three_voters() {
-        let (two, own) = (state(&[11, 12]), BTreeMap::from([(11, 0), (12, YEAR_US)]));
+        let two = state(&[11, 12]);
+        let own = BTreeMap::from([(11, 0), (12, YEAR_US)]);
         assert!(find_suspect_clocks(&two, 11, &own, 59_000_000).is_empty());
         let stepped = |us| texts(find_suspect_clocks(&two, 11, &own, us));
         assert!(stepped(61_000_000)[0].contains("stepped by 61 s"));
@@ -305,7 +307,8 @@ mod tests {
 
     #[test]
     fn local_clock_step_is_not_blamed_on_offline_members() {
-        let (clocks, three) = (ClockSkewMonitor::new(11), state(&[11, 12, 13]));
+        let clocks = ClockSkewMonitor::new(11);
+        let three = state(&[11, 12, 13]);
         let now_us = wall_now().0;
         clocks.record_reading(12, now_us);
         clocks.record_reading(13, now_us);

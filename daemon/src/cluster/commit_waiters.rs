@@ -56,7 +56,8 @@ mod tests {
     fn waiter_is_woken_at_its_index_and_not_before() {
         let commits = CommitWaiters::default();
         commits.wake_up_to(|| panic!("nobody waits"));
-        let (mut low, mut high) = (commits.wait(5), commits.wait(9));
+        let mut low = commits.wait(5);
+        let mut high = commits.wait(9);
         commits.wake_up_to(|| 4);
         assert!(low.try_recv().is_err());
         commits.wake_up_to(|| 8);

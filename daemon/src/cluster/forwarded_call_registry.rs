@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn a_call_is_stopped_by_its_member_while_it_runs() {
-        let (calls, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        let calls = ForwardedCalls::default();
+        let stop = CancellationToken::new();
         assert!(!calls.cancel_call(1, 7), "the stop may overtake the call");
         let running = calls.register(1, 7, &stop);
         assert!(running.is_some() && calls.register(1, 7, &stop).is_none());
@@ -70,7 +71,8 @@ mod tests {
 
     #[test]
     fn calls_over_the_limit_or_without_a_number_are_not_registered() {
-        let (calls, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        let calls = ForwardedCalls::default();
+        let stop = CancellationToken::new();
         assert!(calls.register(1, 0, &stop).is_none());
         let most = WAITING_PER_NODE_MAX as u64;
         let all: Vec<_> = (1..=most).map(|number| calls.register(1, number, &stop)).collect();

@@ -71,9 +71,10 @@ mod tests {
 
     #[test]
     fn corrupt_snapshot_is_detected() {
-        let (folder, mark) = (ScratchFolder::new(), LogPosition { index: 7, term: 1 });
-        let (data, meta) =
-            (folder.path(), SnapshotMeta { position: mark, ..SnapshotMeta::default() });
+        let folder = ScratchFolder::new();
+        let mark = LogPosition { index: 7, term: 1 };
+        let data = folder.path();
+        let meta = SnapshotMeta { position: mark, ..SnapshotMeta::default() };
         snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")
             .expect("saved");
         assert!(!is_snapshot_corrupt(data, 7));
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_being_fetched_can_be_read_to_its_end() {
-        let (folder, snapshots) = (ScratchFolder::new(), OpenSnapshotFileCache::default());
+        let folder = ScratchFolder::new();
+        let snapshots = OpenSnapshotFileCache::default();
         let path = folder.path().join("snap-7");
         std::fs::write(&path, b"piece").expect("written");
         assert!(snapshots.get_or_open(7, &path).is_ok());

@@ -36,8 +36,8 @@ impl LoginCodes {
 
     /// Issues a new code, unless the user has too many.
     pub fn issue(&self, grant: LoginOrDownloadCodeGrant) -> Option<String> {
-        let (mut all, code) =
-            (self.lock_and_prune(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
+        let mut all = self.lock_and_prune();
+        let code = tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?);
         let user = |grant: &LoginOrDownloadCodeGrant| {
             grant.call.caller.as_ref().map(|caller| caller.user.clone())
         };

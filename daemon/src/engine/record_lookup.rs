@@ -175,8 +175,8 @@ mod tests {
     fn record_is_found_if_its_gap_fills_during_the_lookup() {
         // The record is in a gap, which is filled right after whichever closure runs first.
         let filled = Cell::new(false);
-        let (has_gap, lookup) =
-            (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));
+        let has_gap = || !filled.replace(true);
+        let lookup = || Ok(filled.replace(true).then_some(7));
         assert!(matches!(lookup_checking_gaps(has_gap, lookup), Ok(Some(7))));
         assert!(matches!(lookup_checking_gaps(|| true, || Ok(None::<u8>)), Err(HistoryUnreadable)));
         assert!(matches!(lookup_checking_gaps(|| false, || Ok(None::<u8>)), Ok(None)));

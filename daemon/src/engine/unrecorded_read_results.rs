@@ -77,7 +77,8 @@ impl VolatileResults {
     pub fn insert(&self, user: &str, result: &ResultObject, delivered: bool) {
         // A result that cannot be serialized could not be returned either.
         let Ok(json) = serde_json::to_vec(result) else { return };
-        let (user, id) = (user.to_owned(), result.result_jobid.clone());
+        let user = user.to_owned();
+        let id = result.result_jobid.clone();
         let entry = UnrecordedReadResult { created: Instant::now(), user, id, json };
         let mut stored = self.lock_results();
         match delivered {

@@ -259,7 +259,8 @@ pub fn read_certificate(data: &Path, name: &str) -> Result<String, CaError> {
 /// Whether a certificate is due for renewal: two thirds of its life are over, or it is not valid
 /// yet because the signer's clock was ahead.
 pub fn is_renewal_due(certificate: &cert_parsing::CertSummary, now: Time) -> bool {
-    let (begin, end) = (certificate.not_before.0, certificate.not_after.0);
+    let begin = certificate.not_before.0;
+    let end = certificate.not_after.0;
     let due = begin.saturating_add(end.saturating_sub(begin) / 3 * 2);
     !(begin..due).contains(&now.0)
 }

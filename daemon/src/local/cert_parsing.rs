@@ -501,7 +501,8 @@ mod tests {
     fn valid_certificate_passes_and_each_error_names_its_field() {
         let pki = Pki::new();
         let other = Pki::new();
-        let (ca, cert) = (pki.ca.as_str(), pki.node_certificate());
+        let ca = pki.ca.as_str();
+        let cert = pki.node_certificate();
         let all = names(&["127.0.0.11", "n11.example", "n11"]);
         let check =
             |key: &Secret<String>, cert: &str, ca: Option<&str>, names: &[String], force, now| {

@@ -151,7 +151,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn disk(reserve_bytes: u64) -> FreeDiskSpaceSettings {
-        let (free_bytes_min, reserve_bytes) = (ByteSize(20 * MIB), ByteSize(reserve_bytes));
+        let free_bytes_min = ByteSize(20 * MIB);
+        let reserve_bytes = ByteSize(reserve_bytes);
         FreeDiskSpaceSettings { free_bytes_min, free_percent_min: 1, reserve_bytes }
     }
 

@@ -128,7 +128,8 @@ mod tests {
         recent.push(text.as_bytes());
         recent.push(json.as_bytes());
         let at = |text: &str| Time::parse(text).expect("a time");
-        let (first, second) = (at("2026-11-20T10:25:30Z"), at("2026-11-20T10:27:00Z"));
+        let first = at("2026-11-20T10:25:30Z");
+        let second = at("2026-11-20T10:27:00Z");
         assert_eq!(recent.lines_between(first, second), json);
         assert_eq!(recent.lines_between(Time(0), first), text);
         let long = vec![b'x'; RECENT_BYTES_MAX / 2 + 1];

@@ -249,7 +249,9 @@ impl PendingObservations {
     /// full.
     fn push(&mut self, after: u64, fact: AuditObservation) -> Option<String> {
         if let (true, AuditObservation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
-            let (audit, format, time) = (fact.audit.clone(), fact.format, fact.time);
+            let audit = fact.audit.clone();
+            let format = fact.format;
+            let time = fact.time;
             let none = AuditRecord { audit, format, time, ..AuditRecord::default() };
             let sum = self.counts.entry(fact.audit.clone()).or_insert(none);
             sum.count = sum.count.saturating_add(fact.count);
@@ -277,7 +279,8 @@ fn json_line<T: serde::Serialize>(value: &T) -> String {
 fn run_writer(path: &Path, writes: &mpsc::Receiver<ObservationSpoolWrite>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
     while let Ok(request) = writes.recv() {
-        let (mut text, mut waiters) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut waiters = Vec::new();
         let mut next = Some(request);
         let mut replacement = None;
         // Batch all queued requests into one write and one sync.

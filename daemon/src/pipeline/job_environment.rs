@@ -108,7 +108,8 @@ impl JobWorld {
         &self,
         wait: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, Option<T>> {
-        let (engine, live) = (self.engine.clone(), self.facts.live.clone());
+        let engine = self.engine.clone();
+        let live = self.facts.live.clone();
         Box::pin(async move {
             let Some(LiveJobHandle { sequence, .. }) = live else { return Some(wait.await) };
             tokio::select! {
@@ -154,7 +155,8 @@ impl World for JobWorld {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
+        let engine = self.engine.clone();
+        let live = self.require_live_non_dry_run_job();
         Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
     }
 
@@ -163,7 +165,8 @@ impl World for JobWorld {
     }
 
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
+        let engine = self.engine.clone();
+        let live = self.require_live_non_dry_run_job();
         Box::pin(async move {
             let job = live?.sequence;
             propose_job_entry(&engine, job, Body::Acquire(MidJobLockProposal { job, lock })).await
@@ -181,7 +184,9 @@ impl World for JobWorld {
     }
 
     fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
-        let (engine, live, key) = (self.engine.clone(), self.facts.live.clone(), key.to_owned());
+        let engine = self.engine.clone();
+        let live = self.facts.live.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             let live = live.ok_or_else(|| {
                 JobError::failed("a job that is done in one entry is never run again")
@@ -194,7 +199,8 @@ impl World for JobWorld {
         &self,
         child: ChildJobRequest,
     ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
+        let engine = self.engine.clone();
+        let live = self.require_live_non_dry_run_job();
         Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
     }
 
@@ -470,10 +476,8 @@ impl ClusterAccess for JobWorld {
     }
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
-        let (engine, job) = (
-            self.engine.clone(),
-            self.require_live_non_dry_run_job().map(|live| live.id).unwrap_or_default(),
-        );
+        let engine = self.engine.clone();
+        let job = self.require_live_non_dry_run_job().map(|live| live.id).unwrap_or_default();
         Box::pin(async move {
             crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
                 .await
@@ -493,7 +497,8 @@ impl ClusterAccess for JobWorld {
     }
 
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
-        let (engine, to) = (self.engine.clone(), to.to_vec());
+        let engine = self.engine.clone();
+        let to = to.to_vec();
         Box::pin(async move { transfer_leadership(&engine, &to).await })
     }
 
@@ -516,7 +521,8 @@ impl DeviceAccess for JobWorld {
         node: u32,
         survey: DevicePollRequest,
     ) -> BoxFuture<'static, DevicePollResult> {
-        let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
+        let engine = self.engine.clone();
+        let is_live = self.facts.live.is_some();
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
                 found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {

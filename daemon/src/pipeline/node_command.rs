@@ -38,11 +38,12 @@ pub async fn run_node_command(
     // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
     // the digest in State.
     let digest = engine.keys.cluster.keyed_digest(&plain);
-    let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
+    let command = (sequence, request.key.as_str());
+    let begun = Instant::now();
     loop {
         let is_given_up = *given_up.borrow_and_update();
-        let (state, node) =
-            (engine.applied.state(), node_presence(engine, sequence, &request, begun));
+        let state = engine.applied.state();
+        let node = node_presence(engine, sequence, &request, begun);
         if let Some(due_us) = device_request_expiry::request_expiry_us(&state, command) {
             expire_request_if_due(engine, command, due_us).await?;
             continue;

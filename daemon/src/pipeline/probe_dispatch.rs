@@ -97,7 +97,8 @@ pub async fn prepare_device_action_command(
         act.grant = Some(authorize_program(engine, program));
     }
     if let DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Upload(upload)) = &mut act.to {
-        let (image_store, digest) = (engine.image_store.clone(), upload.file.sha256.clone());
+        let image_store = engine.image_store.clone();
+        let digest = upload.file.sha256.clone();
         let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
         upload.copy = checked.ok().flatten();
     }

@@ -98,7 +98,8 @@ pub async fn start_child(
     child_options: &ChildJobOptions,
 ) -> Result<StartedJob, RpcError> {
     let source = format!("job {}", parent.job);
-    let (protocol, peer) = ("internal".to_owned(), parent.request.peer.clone());
+    let protocol = "internal".to_owned();
+    let peer = parent.request.peer.clone();
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
     let submitter = Submitter {
         user: parent.user.to_string(),
@@ -233,7 +234,8 @@ fn admit_job_call(
     let user = submitter.user.clone();
     let nonce = engine.keys.cluster.fresh_nonce();
     let nonce = nonce.map_err(|error| internal_error("make a nonce", &error))?;
-    let (request, submitted) = (submitter.facts.clone(), engine.proposer.wall_now());
+    let request = submitter.facts.clone();
+    let submitted = engine.proposer.wall_now();
     let caller = JobCallContext { user: user.clone(), request, nonce, submitted };
     let state = engine.applied.state();
     let digest = |call: &Value| {
@@ -345,7 +347,8 @@ async fn run_single_entry_job(
             Some(ended) => ended,
             None => {
                 let facts = JobNonceAndLiveJob { nonce: call.nonce.clone(), live: None };
-                let (view, dry_run) = (state.clone(), call.kwargs.dry_run);
+                let view = state.clone();
+                let dry_run = call.kwargs.dry_run;
                 job_function::run_job_function(
                     engine,
                     job,

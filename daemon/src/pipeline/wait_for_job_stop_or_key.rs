@@ -25,7 +25,8 @@ pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
 pub async fn wait_for_job_stop(engine: &Engine, sequence: u64) {
     let mut due = engine.applied.watch_running_jobs();
     loop {
-        let (state, clock_us) = (engine.applied.state(), engine.applied.cluster_time_us());
+        let state = engine.applied.state();
+        let clock_us = engine.applied.cluster_time_us();
         if job_function_driver::should_stop_commands(&state, sequence, clock_us) {
             return;
         }

@@ -275,8 +275,8 @@ fn check_truncation(
 ) -> Result<bool, DataDirCheckError> {
     let (log, _) = raft_log::read_intact_prefix(&mut FilesystemRaftDisk::new(data), LOG_FOLDER)
         .map_err(DataDirCheckError::Log)?;
-    let (last, snapshot_index) =
-        (log.last_position().index, newest.map_or(0, |newest| newest.meta.position.index));
+    let last = log.last_position().index;
+    let snapshot_index = newest.map_or(0, |newest| newest.meta.position.index);
     let alone = newest.is_some_and(|newest| newest.is_only_voter(identity));
     if last < snapshot_index && alone {
         println!(
@@ -371,7 +371,8 @@ mod tests {
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
         use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
         use tiebeamd_store::history::{HistoryOptions, RunningHistory};
-        let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+        let folder = ScratchFolder::new();
+        let mut maker = RecordGenerator::new();
         let records = maker.next_jobs(30);
         let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
             let thread = RunningHistory::spawn(start).unwrap();

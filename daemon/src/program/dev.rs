@@ -437,8 +437,10 @@ impl DevCluster {
         for node in &self.nodes {
             println!("node {}: {}  (pid {})", node.id, node.url(), node.child.id());
         }
-        let (url, ca) = (self.first_node_url(), self.ca_file());
-        let (ca, password) = (ca.display(), self.password.display());
+        let url = self.first_node_url();
+        let ca = self.ca_file();
+        let ca = ca.display();
+        let password = self.password.display();
         println!("user: admin   password file: {password}   CA: {ca}");
         println!("described in {}", json_file.display());
         if let Some(demo) = &self.demo {
@@ -538,7 +540,8 @@ mod tests {
     #[test]
     fn a_temporary_folder_is_a_new_one() {
         let made = || create_cluster_dir(&options("127.0.0.1:20003")).expect("a folder");
-        let (first, second) = (made(), made());
+        let first = made();
+        let second = made();
         assert_ne!(first.path, second.path);
     }
 

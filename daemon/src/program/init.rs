@@ -218,7 +218,8 @@ fn write_initial_snapshot(
         "State begins where the log does"
     );
     let body = tiebeam_core::state_snapshot::encode(state);
-    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
+    let disk = FilesystemRaftDisk::new(data);
+    let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
         .map_err(InitError::Replica)
 }

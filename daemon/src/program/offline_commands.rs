@@ -124,7 +124,8 @@ fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
     let options =
         RecoverOnlyVoterOptions { data, cluster: args.cluster.clone(), new_ca: args.new_ca };
     let outcome = recover::become_only_voter(&options)?;
-    let (identity, state) = (&outcome.identity, &outcome.state);
+    let identity = &outcome.identity;
+    let state = &outcome.state;
     println!(
         "node {} is the only member of cluster {}, incarnation {}",
         identity.node_id, state.cluster.name, state.cluster.incarnation
@@ -207,7 +208,8 @@ fn run_restore(args: RestoreArguments) -> Result<(), Error> {
         without_secrets: args.without_secrets,
     };
     let restored = restore::restore_from_backup(&options)?;
-    let (manifest, state) = (&restored.manifest, &restored.state);
+    let manifest = &restored.manifest;
+    let state = &restored.state;
     println!(
         "cluster {}, incarnation {}, restored from the backup of {} ({})",
         state.cluster.name, state.cluster.incarnation, manifest.made, restored.digest

@@ -235,7 +235,8 @@ impl OfflineRaftStorage {
 
     fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
         let mut replayed = self.load_snapshot_up_to(index)?;
-        let (oldest, floor) = (replayed.state.applied, self.log.floor.index);
+        let oldest = replayed.state.applied;
+        let floor = self.log.floor.index;
         if oldest < index && oldest < floor {
             return Err(OfflineStateLoadError::TooOld { wanted: index, oldest, floor });
         }
@@ -243,7 +244,8 @@ impl OfflineRaftStorage {
             replayed.apply_entry(entry)?;
         }
         if replayed.state.applied < index {
-            let (known, last) = (replayed.state.applied, self.last_index());
+            let known = replayed.state.applied;
+            let last = self.last_index();
             return Err(OfflineStateLoadError::NotCommitted { wanted: index, known, last });
         }
         Ok(replayed)

@@ -189,7 +189,8 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(&state);
-    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
+    let disk = FilesystemRaftDisk::new(data);
+    let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
     let text = settings::template::render_settings_file(&settings);

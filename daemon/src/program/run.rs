@@ -172,7 +172,8 @@ fn event_about_this_node(
     text: String,
 ) -> NodeObservedClusterEvent {
     let node = Some(engine.identity.node_id);
-    let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
+    let event = event.to_owned();
+    let reason = Some(reason.to_owned());
     NodeObservedClusterEvent {
         event,
         node,

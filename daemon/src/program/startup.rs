@@ -318,7 +318,8 @@ fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError
             DaemonRunError::Certificates(served_certificate::ServedCertificateError::Read(error))
         })
     };
-    let (node, authority) = (own(ca::NODE_CERTIFICATE)?, own(ca::CA_CERTIFICATE)?);
+    let node = own(ca::NODE_CERTIFICATE)?;
+    let authority = own(ca::CA_CERTIFICATE)?;
     PeerTls::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
 }
 
@@ -368,7 +369,8 @@ mod tests {
         let mut state = fixture::single_node_state();
         let call = fixture::config_set_submission(&state);
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        let (job, key) = ("11.1".to_owned(), "run-n11".to_owned());
+        let job = "11.1".to_owned();
+        let key = "run-n11".to_owned();
         let running =
             RecoveredCommand { job, key, epoch: 1, state: RecoveredCommandState::Running };
         let found = vec![

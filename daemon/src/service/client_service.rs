@@ -61,7 +61,8 @@ pub(super) async fn run_or_forward(
 ) -> Result<Value, RpcError> {
     let mut moves = 0;
     loop {
-        let (here, begun) = (engine.is_master(), Instant::now());
+        let here = engine.is_master();
+        let begun = Instant::now();
         let given = params.clone();
         let answer = match here {
             true => rpc_methods::dispatch_call(engine.clone(), call.clone(), method, given).await,

@@ -114,7 +114,8 @@ async fn handle_image_download(
     let Some((attempt, file)) = resolve_image_url(&engine, request.uri().path()).await else {
         return head.status(StatusCode::NOT_FOUND).body(Body::default());
     };
-    let (bytes, wanted) = (file.bytes, request.headers().get(RANGE));
+    let bytes = file.bytes;
+    let wanted = request.headers().get(RANGE);
     let (head, range) = match wanted.and_then(|header| parse_range(header.to_str().ok()?, bytes)) {
         None => (head, 0..bytes),
         Some(range) if range.is_empty() => {
@@ -143,7 +144,9 @@ async fn stream_image(
 ) -> Body {
     let Range { start, end } = range;
     let pieces = stream::try_unfold((start, TRANSFERS.acquire().await), move |(at, turn)| {
-        let (engine, attempt, file) = (engine.clone(), attempt.clone(), file.clone());
+        let engine = engine.clone();
+        let attempt = attempt.clone();
+        let file = file.clone();
         let next = end.min(at + CHUNK_BYTES);
         async move {
             if at == end {

@@ -43,7 +43,8 @@ pub async fn run_what_happened_locally(
         Ok(given) => given,
         Err(error) => return Some(Err(error)),
     };
-    let (applied, as_of) = (state.applied, state.wall);
+    let applied = state.applied;
+    let as_of = state.wall;
     engine.auth.audit_record_read(
         &user,
         &crate::pipeline::submit::format_request_source(call.source),

@@ -153,7 +153,8 @@ async fn route_peer_request(
         (&Method::POST, ["output"]) => serve_live_output(&engine, &body).await,
         (&Method::POST, ["survey"]) => handle_probe_request(&engine, from, &body).await,
         (&Method::GET, ["printed", job, key, at]) if engine.cluster.is_following(from.raft_id) => {
-            let (own, at) = (engine.identity.node_id, at.parse().unwrap_or(0));
+            let own = engine.identity.node_id;
+            let at = at.parse().unwrap_or(0);
             let piece =
                 crate::pipeline::live_output::read_chunk(&engine, own, (job, key), at).await;
             plain_response(StatusCode::OK, piece.unwrap_or_default())
@@ -369,7 +370,8 @@ async fn serve_output_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResp
     let Ok(at) = at.parse::<u64>() else {
         return error_response(StatusCode::BAD_REQUEST, "the offset is a number");
     };
-    let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
+    let blobs = engine.host.blobs().clone();
+    let digest = digest.to_owned();
     match tokio::task::spawn_blocking(move || blobs.read_chunk(&digest, at)).await {
         Ok(Ok(piece)) => plain_response(StatusCode::OK, piece),
         _ => error_response(StatusCode::NOT_FOUND, "that output is not here"),
@@ -530,7 +532,8 @@ async fn handle_image_request(engine: &Engine, from: PeerId, body: &[u8]) -> Pee
 }
 
 async fn serve_image_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResponse {
-    let (digest, at) = (digest.to_owned(), at.parse().unwrap_or(u64::MAX));
+    let digest = digest.to_owned();
+    let at = at.parse().unwrap_or(u64::MAX);
     match image_replication::with_image_store(engine, move |image_store| {
         image_store.read_chunk(&digest, at, image_replication::PIECE_BYTES)
     })

@@ -384,8 +384,8 @@ mod tests {
         let state = set(&State::default(), &["nodes", "11"]);
         let applied = AppliedStatePublisher::new(state.clone());
         applied.notify_work_due();
-        let (mut cluster, mut running) =
-            (applied.watch_cluster_changes(), applied.watch_running_jobs());
+        let mut cluster = applied.watch_cluster_changes();
+        let mut running = applied.watch_running_jobs();
         let mut woken = |state: &State| {
             applied.publish(state.clone());
             applied.notify_work_due();

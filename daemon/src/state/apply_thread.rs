@@ -329,7 +329,8 @@ mod tests {
     use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 
     fn applier(folder: &ScratchFolder, history: HistoryWriterHandle, state: State) -> Applier {
-        let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
+        let data = folder.path().to_owned();
+        let metrics = Arc::<Metrics>::default();
         let (raft, _) = std::sync::mpsc::channel();
         let chain = (state.chain, 0);
         Applier {
@@ -346,7 +347,8 @@ mod tests {
 
     #[test]
     fn snapshots_of_leaders_do_not_pile_up() {
-        let (folder, state) = (ScratchFolder::new(), fixture::single_node_state());
+        let folder = ScratchFolder::new();
+        let state = fixture::single_node_state();
         std::fs::create_dir(folder.path().join(SNAPSHOT_FOLDER)).unwrap();
         for index in 1..=4 {
             let path = folder.path().join(snapshot_path(SNAPSHOT_FOLDER, index));
@@ -366,7 +368,8 @@ mod tests {
     /// Otherwise each restart would look like a burst of jobs in the metrics.
     #[test]
     fn jobs_that_are_replayed_are_not_counted_again() {
-        let (folder, state) = (ScratchFolder::new(), fixture::single_node_state());
+        let folder = ScratchFolder::new();
+        let state = fixture::single_node_state();
         let payloads =
             crate::program::recover::fixture::encode_config_changes(&state, 1, 3).into_iter();
         let entry = |(payload, index): (Vec<u8>, u64)| RaftLogEntry {

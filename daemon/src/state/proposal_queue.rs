@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn the_raft_thread_is_woken_once_and_not_while_a_round_is_under_way() {
-        let (queue, mut list) = (ProposalQueue::default(), Vec::new());
+        let queue = ProposalQueue::default();
+        let mut list = Vec::new();
         queue.drain_into(true, &mut list);
         assert!(queue.push(proposed(1).0));
         assert!(!queue.push(proposed(1).0), "it is woken already");

@@ -465,7 +465,8 @@ impl RaftThread {
         &mut self,
         replica::RaftRoleTermAndLeader { role, term, leader, .. }: replica::RaftRoleTermAndLeader,
     ) {
-        let (leads, was_handed) = (role == replica::Role::Leader, self.transfer_term == Some(term));
+        let leads = role == replica::Role::Leader;
+        let was_handed = self.transfer_term == Some(term);
         self.role.send_replace(RaftLeadershipView {
             leads,
             term,

@@ -175,16 +175,19 @@ impl RecoveredReplica {
             role: role_receiver.clone(),
         };
         let log_metrics = applier.metrics.clone();
-        let (log, writer_to_raft) = (self.log, to_raft.clone());
+        let log = self.log;
+        let writer_to_raft = to_raft.clone();
         let apply_to_raft = to_raft.clone();
         let tick = Duration::from_millis(u64::from(raft.tick_ms));
         let metrics = log_metrics.clone();
-        let (proposals, applied) = (Arc::<ProposalQueue>::default(), Arc::<AtomicU64>::default());
+        let proposals = Arc::<ProposalQueue>::default();
+        let applied = Arc::<AtomicU64>::default();
         let by_apply = applied.clone();
         let inbox = proposals.clone();
         let options =
             RaftThreadOptions { tick, floor, snapshot, alone, metrics, proposals, applied };
-        let (outbox, role) = (wiring.outbox, wiring.role);
+        let outbox = wiring.outbox;
+        let role = wiring.role;
         let threads = vec![
             spawn_critical_thread("log", move || {
                 log_writer::run_writer_loop(log, &for_log, &writer_to_raft, &log_metrics)

@@ -153,9 +153,12 @@ impl Snapshotter {
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
         self.last = Some(Instant::now());
         let record = state.chain.index;
-        let (state, data) = (state.clone(), self.data.clone());
-        let (history, metrics) = (self.history.clone(), self.metrics.clone());
-        let (raft, took_us) = (self.raft.clone(), self.took_us.clone());
+        let state = state.clone();
+        let data = self.data.clone();
+        let history = self.history.clone();
+        let metrics = self.metrics.clone();
+        let raft = self.raft.clone();
+        let took_us = self.took_us.clone();
         let thread = std::thread::Builder::new().name("snapshot".to_owned());
         let spawned = thread.spawn(move || {
             let begin = Instant::now();

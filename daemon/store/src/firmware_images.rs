@@ -55,7 +55,9 @@ impl Drop for FirmwareStagingDir {
 }
 
 fn file_digest(path: &Path) -> io::Result<String> {
-    let (mut file, mut hash, mut piece) = (File::open(path)?, Sha256::new(), vec![0; 1 << 16]);
+    let mut file = File::open(path)?;
+    let mut hash = Sha256::new();
+    let mut piece = vec![0; 1 << 16];
     while let read @ 1.. = file.read(&mut piece)? {
         hash.update(&piece[..read]);
     }
@@ -89,7 +91,8 @@ impl ImageStore {
     /// Durably moves the file named `digest` from a staging directory into the store, after
     /// verifying its SHA-256.
     pub fn commit_staged(&self, staging: &FirmwareStagingDir, digest: &str) -> io::Result<()> {
-        let (to, from) = (self.image_path(digest)?, staging.0.join(digest));
+        let to = self.image_path(digest)?;
+        let from = staging.0.join(digest);
         if file_digest(&from)? != digest {
             return Err(io::Error::other("the file has another SHA-256"));
         }
@@ -200,8 +203,10 @@ mod tests {
 
     #[test]
     fn file_is_removed_after_two_hours_unreferenced() {
-        let (folder, now) = (ScratchFolder::new(), SystemTime::now());
-        let (image_store, digest) = (ImageStore::new(folder.path()), hex(&Sha256::digest("image")));
+        let folder = ScratchFolder::new();
+        let now = SystemTime::now();
+        let image_store = ImageStore::new(folder.path());
+        let digest = hex(&Sha256::digest("image"));
         let inbox = image_store.create_staging_dir("a").unwrap();
         fs::write(inbox.0.join(&digest), "other").unwrap();
         assert!(image_store.commit_staged(&inbox, &digest).is_err());

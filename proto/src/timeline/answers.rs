@@ -191,7 +191,8 @@ pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 /// Summarises a job's outcome. For a failed job, adds its last successful run and the changes made
 /// after that run.
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
-    let (id, name) = (job.job.as_deref().unwrap_or_default(), &job.name);
+    let id = job.job.as_deref().unwrap_or_default();
+    let name = &job.name;
     let origin = [&job.user, &job.reason, &rows::deferral_note(job)];
     let origin = origin.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ");
     let started = format!("Started by {origin}.");
@@ -214,7 +215,8 @@ pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String>
     let last = format!("It worked last at {} ({worked_id}).", worked.at());
     let mut answers = vec![format!("{name} {failed}. {last} {started}")];
     for made in &compared.changed {
-        let (what, who) = (rows::changes(&made.change), author(made));
+        let what = rows::changes(&made.change);
+        let who = author(made);
         answers.push(format!("Changed since, of what it uses: {what} ({who})."));
     }
     answers.extend(compared.upgraded.iter().map(|text| format!("Different since: {text}.")));

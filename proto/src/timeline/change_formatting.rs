@@ -23,7 +23,8 @@ pub fn narrow(change: &Change, path: &str) -> Option<Change> {
         };
         names.try_fold(value.as_ref()?, child).cloned()
     };
-    let (old, value) = (part(&change.old), part(&change.value));
+    let old = part(&change.old);
+    let value = part(&change.value);
     let op = match (&old, &value) {
         _ if old == value => return None,
         (None, _) => ChangeOp::Add,
@@ -49,7 +50,8 @@ pub(super) fn format_changed_value(path: &str, value: &Value) -> String {
 
 /// Formats `old → new`. For values that are too long for a row, only the differing part is shown.
 pub(super) fn format_difference(old: &Value, new: &Value) -> String {
-    let (old_text, new_text) = (format_value(old), format_value(new));
+    let old_text = format_value(old);
+    let new_text = format_value(new);
     if old_text.chars().count().max(new_text.chars().count()) <= VALUE_CHARS {
         return format!("{old_text} → {new_text}");
     }
@@ -71,12 +73,14 @@ pub(super) fn format_difference(old: &Value, new: &Value) -> String {
 /// would not show the difference.
 fn format_list_difference(old: &[Value], new: &[Value]) -> Option<String> {
     let texts = |list: &[Value]| -> Vec<String> { list.iter().map(format_value).collect() };
-    let (old, new) = (texts(old), texts(new));
+    let old = texts(old);
+    let new = texts(new);
     let only_in = |one: &[String], other: &[String]| -> Vec<String> {
         let other: std::collections::BTreeSet<&String> = other.iter().collect();
         one.iter().filter(|element| !other.contains(element)).cloned().collect()
     };
-    let (added, removed) = (only_in(&new, &old), only_in(&old, &new));
+    let added = only_in(&new, &old);
+    let removed = only_in(&old, &new);
     if added.iter().chain(&removed).any(|element| element.chars().count() > VALUE_CHARS) {
         return None;
     }

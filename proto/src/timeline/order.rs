@@ -43,7 +43,8 @@ impl Placed {
 /// master's clock is currently ahead.
 pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let (mut logged, mut observed): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
-    let (mut newest, mut stops) = (0, BTreeSet::new());
+    let mut newest = 0;
+    let mut stops = BTreeSet::new();
     for (index, seen) in records {
         // Every node receives a stopping node's stop reason, so two successive masters may both
         // record the stop.

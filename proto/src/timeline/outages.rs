@@ -36,7 +36,8 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
     let mut all: Vec<Outage> = Vec::new();
     let mut last_election = None;
     for one in placed {
-        let (seen, time) = (&one.seen, one.time);
+        let seen = &one.seen;
+        let time = one.time;
         let (Some(event), Some(node)) = (seen.event.as_deref(), seen.node) else { continue };
         let reason = seen.reason.as_deref().unwrap_or_default();
         match event {

@@ -170,7 +170,8 @@ fn latin_1_is_read_where_it_is_declared() {
 #[test]
 fn nesting_is_counted_in_values() {
     let nested = |levels: usize| {
-        let (open, close) = ("<value><array><data>", "</data></array></value>");
+        let open = "<value><array><data>";
+        let close = "</data></array></value>";
         open.repeat(levels - 1) + "<value>x</value>" + &close.repeat(levels - 1)
     };
     assert!(read(&nested(NESTING_MAX)).is_ok());

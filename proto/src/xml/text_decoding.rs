@@ -98,7 +98,9 @@ pub fn rfc3339(text: &str) -> Option<String> {
         return None;
     }
     let zone = if rest.ends_with('Z') || rest.contains(['+', '-']) { "" } else { "Z" };
-    let (year, month, day) = (date.get(..4)?, date.get(4..6)?, date.get(6..)?);
+    let year = date.get(..4)?;
+    let month = date.get(4..6)?;
+    let day = date.get(6..)?;
     Time::parse(&format!("{year}-{month}-{day}T{clock}{rest}{zone}")).map(Time::to_rfc3339)
 }
 

@@ -141,7 +141,8 @@ impl<'a> YamlNodeReader<'a> {
     }
 
     fn read_map(&mut self, flow: bool, depth: usize) -> Result<Content, YamlError> {
-        let (mut members, mut merged) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut merged = Vec::new();
         let mut names = BTreeSet::new();
         loop {
             let (key, span) = self.next_event()?;

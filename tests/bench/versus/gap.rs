@@ -79,7 +79,8 @@ pub fn print(system: &str, mut gaps: Vec<Duration>) {
 pub async fn measure(members: &mut impl FailoverCluster, kills: usize) -> Vec<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..kills {
-        let (stop, successes) = (Arc::new(AtomicBool::new(false)), Successes::default());
+        let stop = Arc::new(AtomicBool::new(false));
+        let successes = Successes::default();
         let writers: Vec<_> = (0..TIMEOUTS_MS.len())
             .map(|client| {
                 tokio::spawn(write(members.endpoint(), client, stop.clone(), successes.clone()))

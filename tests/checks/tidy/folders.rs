@@ -54,7 +54,8 @@ fn imports(src: &str, files: &[SourceFile]) -> Imports {
     for file in files.iter().filter(|file| !is_test(&file.path)) {
         let Some(path) = file.path.strip_prefix(src) else { continue };
         let inner = path.trim_end_matches(".rs").trim_end_matches("/mod");
-        let (module, depth) = (inner.split('/').next().unwrap_or(inner), inner.split('/').count());
+        let module = inner.split('/').next().unwrap_or(inner);
+        let depth = inner.split('/').count();
         if ["lib", "main"].contains(&module) {
             continue;
         }
@@ -105,7 +106,9 @@ fn first_segment(path: &str) -> Option<String> {
 
 /// The first segment of each path in `a::b, c::{d, e}}`, up to the group's closing brace.
 fn first_segments(group: &str) -> Vec<String> {
-    let (mut depth, mut begins, mut found) = (0, true, Vec::new());
+    let mut depth = 0;
+    let mut begins = true;
+    let mut found = Vec::new();
     for (at, c) in group.char_indices() {
         match c {
             '{' => depth += 1,
@@ -138,7 +141,8 @@ fn jobs_can_import(from: &str, to: &str) -> bool {
 /// The modules that are part of an import cycle.
 fn modules_in_cycles(imports: &Imports) -> BTreeSet<String> {
     let reaches = |from: &str| {
-        let (mut seen, mut waiting) = (BTreeSet::new(), vec![from.to_owned()]);
+        let mut seen = BTreeSet::new();
+        let mut waiting = vec![from.to_owned()];
         while let Some(module) = waiting.pop() {
             let next = imports.keys().filter(|(here, _)| *here == module).map(|(_, to)| to.clone());
             waiting.extend(next.filter(|to| seen.insert(to.clone())));

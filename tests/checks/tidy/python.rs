@@ -59,7 +59,8 @@ pub fn functions(source: &str) -> Vec<(String, usize)> {
 fn function_lines(lines: &[&str]) -> usize {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let own = indent(lines[0]);
-    let (mut open, mut length) = (0_i32, 0);
+    let mut open = 0_i32;
+    let mut length = 0;
     for (at, line) in lines.iter().enumerate() {
         let inside = at == 0 || open > 0 || indent(line) > own;
         let only_text = line.trim_matches(['"', ' ']).is_empty();

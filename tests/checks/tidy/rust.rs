@@ -50,7 +50,8 @@ fn length_until(chars: &[char], at: usize, end: &str) -> usize {
 }
 
 fn block_comment_length(chars: &[char], at: usize) -> usize {
-    let (mut depth, mut end) = (0_usize, at);
+    let mut depth = 0_usize;
+    let mut end = at;
     while end < chars.len() {
         match (chars[end], chars.get(end + 1)) {
             ('/', Some('*')) => (depth, end) = (depth + 1, end + 2),

@@ -131,7 +131,8 @@ fn parse_manifest(folder: &str, text: &str) -> Manifest {
             continue;
         }
         let Some((key, value)) = line.split_once('=') else { continue };
-        let (key, value) = (key.trim(), value.trim().trim_matches('"'));
+        let key = key.trim();
+        let value = value.trim().trim_matches('"');
         match (section, key) {
             ("package", "name") => found.name = value.to_owned(),
             ("lib" | "bin" | "test" | "bench" | "example", "path") => {

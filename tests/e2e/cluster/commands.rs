@@ -89,7 +89,8 @@ fn a_command_on_three_nodes_outlives_two_masters() {
 #[test]
 fn a_command_outlives_the_daemon_of_its_own_node() {
     let mut cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     let id = start_command(&cluster, &marks, 6, json!([11 + at]));
     wait_for_pids(&marks, 1);
     cluster.nodes[at].kill9();
@@ -101,7 +102,8 @@ fn a_command_outlives_the_daemon_of_its_own_node() {
 #[test]
 fn a_command_that_ends_while_its_daemon_is_down_is_reported_after_restart() {
     let mut cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     let id = start_command(&cluster, &marks, 2, json!([11 + at]));
     wait_for_pids(&marks, 1);
     cluster.nodes[at].kill9();
@@ -150,7 +152,8 @@ fn live_output_of_a_remote_command_is_visible() {
 fn subscribers_receive_job_progress_events() {
     let cluster = start();
     let node = &cluster.nodes[cluster.master()];
-    let (admin, eve) = (node.admin(), node.create_user("eve", 4711, "exausers"));
+    let admin = node.admin();
+    let eve = node.create_user("eve", 4711, "exausers");
     let follow = json!([{"jobs": "all", "kinds": ["progress"]}]);
     let polled = [&admin, &eve]
         .map(|login| node.call(login, "subscribe", follow.clone()).expect("a subscription"));
@@ -186,7 +189,8 @@ fn subscribers_receive_job_progress_events() {
 #[test]
 fn cancelling_a_remote_command_kills_it_with_a_definite_result() {
     let cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     let id = start_command(&cluster, &marks, 600, json!([11 + at]));
     wait_for_pids(&marks, 1);
     let response = cluster.call(&cluster.admin(), "job_cancel", json!([id])).expect("a word");
@@ -205,9 +209,11 @@ fn cancelling_a_remote_command_kills_it_with_a_definite_result() {
 #[test]
 fn a_restarted_node_does_not_start_an_abandoned_command() {
     let mut cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     cluster.nodes[at].kill9();
-    let (away, other) = (11 + at, 11 + (at + 1) % 3);
+    let away = 11 + at;
+    let other = 11 + (at + 1) % 3;
     let text = format!("echo $$ | tee -a {}", marks.display());
     let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": [away, other]});
     let kwargs = json!({"params": params, "deadline_s": 4});
@@ -223,7 +229,8 @@ fn a_restarted_node_does_not_start_an_abandoned_command() {
     let ended = |node: usize| &result["result_output"][node.to_string()];
     assert_eq!(ended(away)["result"], "indeterminate", "{result}");
     assert_eq!(ended(other)["result"], "ok", "what is known of the others is told: {result}");
-    let (ran, printed) = (read_pids(&marks), ended(other)["output"].as_str().unwrap_or_default());
+    let ran = read_pids(&marks);
+    let printed = ended(other)["output"].as_str().unwrap_or_default();
     assert_eq!(ran, [printed.trim()]);
     cluster.nodes[at].run();
     eventually("the doubt ends", || {

@@ -17,7 +17,8 @@ const WRITERS: usize = 4;
 const BATCH: usize = 100;
 
 fn write_changes(node: &TestNode, number: usize) {
-    let (mut wire, login) = (node.connect(), node.admin());
+    let mut wire = node.connect();
+    let login = node.admin();
     for round in 0..CHANGES / WRITERS / BATCH {
         let calls: Vec<Value> = (0..BATCH)
             .map(|at| {
@@ -41,7 +42,8 @@ fn a_node_far_behind_catches_up_by_snapshot_and_backfills_its_history() {
     // Use three times the default, so that load on a busy machine causes no election.
     let options = Options::default().set("raft.election_ticks", "60");
     let mut cluster = TestCluster::start(3, &options);
-    let (master, away) = (cluster.master(), follower(&cluster));
+    let master = cluster.master();
+    let away = follower(&cluster);
     let early = cluster.exec("config_set", json!({"path": "app/early", "value": 1}));
     cluster.nodes[away].kill9();
     thread::scope(|scope| {

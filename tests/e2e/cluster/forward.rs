@@ -85,7 +85,9 @@ fn every_forwarded_call_is_answered_while_the_master_is_killed() {
 fn a_draining_node_answers_forwarded_calls_like_local_ones() {
     let mut cluster =
         TestCluster::start(3, &options_allowing_sleep().set("rpc.on_follower", "forward"));
-    let (at, master, admin) = (follower(&cluster), cluster.master(), cluster.admin());
+    let at = follower(&cluster);
+    let master = cluster.master();
+    let admin = cluster.admin();
     let follow = json!([{"kinds": ["master"]}]);
     let subscription = cluster.nodes[at].call(&admin, "subscribe", follow).expect("an id");
     // Sleep for longer than a draining node waits for outstanding responses.
@@ -142,7 +144,8 @@ fn root_on_a_follower_is_forbidden_when_remote_root_is_off() {
     }
     let cluster =
         TestCluster::start(3, &Options::default().set("unix_socket.remote_root", "false"));
-    let (at, master) = (follower(&cluster), cluster.master());
+    let at = follower(&cluster);
+    let master = cluster.master();
     let call = |at: usize| {
         let mut wire = Wire::unix(&cluster.nodes[at].socket()).expect("a connection");
         wire.call(&Login::None, "job_exec", json!(["node_list"]))

@@ -23,7 +23,8 @@ fn run_on_all(cluster: &TestCluster, marks: &Path, seconds: u32) -> Value {
 #[test]
 fn a_node_that_is_offline_costs_a_job_no_more_than_its_timeout() {
     let mut cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     let away = (11 + at).to_string();
     cluster.nodes[at].kill9();
     eventually("it is known to be offline", || {
@@ -45,7 +46,8 @@ fn a_node_that_is_offline_costs_a_job_no_more_than_its_timeout() {
 #[test]
 fn a_crashed_node_does_not_block_the_command_on_other_nodes() {
     let mut cluster = start();
-    let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
+    let marks = create_pid_file(&cluster);
+    let at = follower(&cluster);
     cluster.nodes[at].kill9();
     // The node is not yet known to be offline.
     let result = run_on_all(&cluster, &marks, 2);

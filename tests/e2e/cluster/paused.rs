@@ -60,7 +60,9 @@ fn spawn_writer(
     number: usize,
     stop: &Arc<AtomicBool>,
 ) -> std::thread::JoinHandle<Vec<TimedCall>> {
-    let (mut wire, login, stop) = (node.connect(), node.admin(), stop.clone());
+    let mut wire = node.connect();
+    let login = node.admin();
+    let stop = stop.clone();
     std::thread::spawn(move || {
         let mut answered = Vec::new();
         while !stop.load(Ordering::Relaxed) {
@@ -78,7 +80,8 @@ fn spawn_writer(
 fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
     let options = Options::default().set("raft.election_ticks", ELECTION_TICKS);
     let mut cluster = TestCluster::start(3, &options);
-    let (master, still) = (cluster.master(), follower(&cluster));
+    let master = cluster.master();
+    let still = follower(&cluster);
     let node_id = 11 + still as u64;
     let stop = Arc::new(AtomicBool::new(false));
     let writing: Vec<_> =
@@ -125,7 +128,8 @@ fn contains_node(nodes: &Value, node: u64) -> bool {
 /// Asserts that a job reported as committed after the commit wait has the same result on a later
 /// query.
 fn assert_result_is_stable(master: &TestNode) {
-    let (mut wire, login) = (master.connect(), master.admin());
+    let mut wire = master.connect();
+    let login = master.admin();
     let change = json!(["config_set", {"params": {"path": "app/stays", "value": 1}}]);
     let first = wire.call(&login, "job_exec", change).expect("a result");
     let again = wire.call(&login, "job_result", json!([first["result_jobid"]])).expect("a result");

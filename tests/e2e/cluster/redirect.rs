@@ -32,8 +32,10 @@ fn assert_served_locally(reply: &Reply) {
 #[test]
 fn a_follower_redirects_to_the_master_and_serves_stateless_calls() {
     let cluster = TestCluster::start(3, &Options::default());
-    let (master, follower) = (cluster.master(), follower(&cluster));
-    let (master, follower) = (&cluster.nodes[master], &cluster.nodes[follower]);
+    let master = cluster.master();
+    let follower = follower(&cluster);
+    let master = &cluster.nodes[master];
+    let follower = &cluster.nodes[follower];
     let admin = cluster.admin();
     for path in ["/", "/rpc", "/rpc2", "/RPC2", "/rest", "/rpc2?x=1"] {
         let body = match path {
@@ -81,8 +83,8 @@ fn probe(node: &TestNode, path: &str) -> (u16, String) {
 fn every_node_knows_the_master_and_without_a_majority_there_is_none() {
     let mut cluster = TestCluster::start(3, &Options::default());
     let master = cluster.master();
-    let (host, name) =
-        (cluster.nodes[master].address.ip().to_string(), format!("n{}", 11 + master));
+    let host = cluster.nodes[master].address.ip().to_string();
+    let name = format!("n{}", 11 + master);
     for (at, node) in cluster.nodes.iter().enumerate() {
         assert_eq!(probe(node, "/master"), (200, host.clone()));
         assert_eq!(probe(node, "/master?info_type=name"), (200, name.clone()));

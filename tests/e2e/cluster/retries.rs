@@ -37,7 +37,8 @@ fn a_request_id_returns_the_original_job_across_failovers() {
 #[test]
 fn graceful_shutdown_transfers_leadership_and_answers_waiting_calls() {
     let mut cluster = TestCluster::start(3, &Options::default());
-    let (master, admin) = (cluster.master(), cluster.admin());
+    let master = cluster.master();
+    let admin = cluster.admin();
     let node = &cluster.nodes[master];
     let mut wire = node.connect();
     // Waiting for an unreachable revision keeps the job running.

@@ -54,7 +54,8 @@ fn removing_a_node_rotates_the_cluster_key() {
     let schema = json!({"properties": {"before": {"secret": true}, "after": {"secret": true}}});
     cluster.output("config_schema_set", json!({"path": "app/s", "schema": schema}));
     set_secret(&cluster, "before");
-    let (old_login, master) = (log_in(&cluster), cluster.master());
+    let old_login = log_in(&cluster);
+    let master = cluster.master();
     assert_eq!(status(&cluster.nodes[master], &old_login), 200);
     let join: Value = cluster.output("node_token", json!({}));
     // Stop the learner so that it misses the rotation, then remove a voter.

@@ -8,7 +8,8 @@ use tiebeam_tests::TestNode;
 /// Fetches a command's complete output in chunks.
 fn fetch_output(node: &TestNode, job: &Value) -> Vec<u8> {
     use base64::Engine;
-    let (mut all, mut from) = (Vec::new(), json!(0));
+    let mut all = Vec::new();
+    let mut from = json!(0);
     while !from.is_null() {
         let part = node.call(&node.admin(), "job_output", json!([job, "run-n11", from]));
         let part = part.expect("it is kept");

@@ -66,7 +66,8 @@ pub const CHANGES: [Change; 28] = [
         folder.0.insert(one, other);
     }),
     ("a job is invented", false, |folder, seed| {
-        let (path, mut other) = (folder.random_job(seed), folder.clone());
+        let path = folder.random_job(seed);
+        let mut other = folder.clone();
         other.forge(&path, |record| record["job"] = json!("11.9999"));
         folder.0.insert(path.with_file_name("11.9999.yaml"), other.0[&path].clone());
     }),
@@ -75,7 +76,8 @@ pub const CHANGES: [Change; 28] = [
         text.truncate(text.floor_char_boundary(seed.below(text.len() - 2)));
     }),
     ("a hash in a line is edited", false, |folder, seed| {
-        let (nth, digit) = (seed.below(2), seed.below(64));
+        let nth = seed.below(2);
+        let digit = seed.below(64);
         folder.edit_lines(seed, |lines, at| {
             let line = &mut lines[at];
             let at = line.match_indices("sha256:").nth(nth).expect("two hashes").0 + 7 + digit;
@@ -181,7 +183,8 @@ pub struct JobsDirCopy(BTreeMap<PathBuf, String>);
 impl JobsDirCopy {
     /// Reads a `jobs` directory, skipping files that are deleted meanwhile.
     pub fn read(jobs: &Path) -> JobsDirCopy {
-        let (mut files, mut paths) = (BTreeMap::new(), vec![jobs.to_owned()]);
+        let mut files = BTreeMap::new();
+        let mut paths = vec![jobs.to_owned()];
         while let Some(path) = paths.pop() {
             if let Ok(entries) = std::fs::read_dir(&path) {
                 paths.extend(entries.flatten().map(|entry| entry.path()));

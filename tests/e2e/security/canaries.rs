@@ -38,7 +38,8 @@ fn events(wire: &mut Wire, login: &Login) -> Vec<u8> {
 
 /// Returns the history pages and every job's record and job file, as `admin` sees them.
 fn records(wire: &mut Wire, login: &Login) -> Vec<(String, Vec<u8>)> {
-    let (mut found, mut cursor) = (Vec::new(), Value::Null);
+    let mut found = Vec::new();
+    let mut cursor = Value::Null;
     loop {
         let filter = json!([{"limit": 100, "cursor": cursor}]);
         let page = wire.call(login, "job_history", filter).expect("a page");
@@ -113,7 +114,8 @@ fn no_secret_is_left_anywhere() {
 #[test]
 fn secrets_are_in_no_arguments_and_no_environment() {
     let node = start_node();
-    let (login, stdin) = (node.admin(), "canary-stdin-of-a-process-11");
+    let login = node.admin();
+    let stdin = "canary-stdin-of-a-process-11";
     let params = json!({"argv": ["/bin/sleep", "20"], "stdin": stdin, "timeout_s": 30,
                         "env": {"CANARY": "canary-env-of-a-process-12"}});
     let started = node.call(&login, "job_start", json!(["command_run", {"params": params}]));

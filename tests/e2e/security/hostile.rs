@@ -67,7 +67,8 @@ fn post(node: &TestNode, path: &str, body: &[u8]) -> Reply {
 }
 
 fn nested_json(depth: usize) -> Vec<u8> {
-    let (open, close) = ("[".repeat(depth), "]".repeat(depth));
+    let open = "[".repeat(depth);
+    let close = "]".repeat(depth);
     format!(r#"{{"jsonrpc":"2.0","id":1,"method":"job_list","params":{open}{close}}}"#).into_bytes()
 }
 
@@ -77,8 +78,8 @@ fn xml(params: &str) -> Vec<u8> {
 }
 
 fn nested_xml(depth: usize) -> Vec<u8> {
-    let (open, close) =
-        ("<value><array><data>".repeat(depth), "</data></array></value>".repeat(depth));
+    let open = "<value><array><data>".repeat(depth);
+    let close = "</data></array></value>".repeat(depth);
     xml(&format!("<param>{open}{close}</param>"))
 }
 

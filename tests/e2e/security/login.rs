@@ -47,7 +47,8 @@ fn can_log_in(node: &TestNode, login: &Login) -> bool {
 
 /// Returns the kind and user of each audit record that `admin` can see.
 pub(super) fn list_audit_records(node: &TestNode) -> Vec<(String, String)> {
-    let (mut found, mut cursor) = (Vec::new(), Value::Null);
+    let mut found = Vec::new();
+    let mut cursor = Value::Null;
     loop {
         let filter = json!([{"limit": 200, "cursor": cursor}]);
         let page = node.call(&node.admin(), "job_history", filter).expect("a page");
@@ -91,7 +92,8 @@ fn assert_failures_aggregated(node: &TestNode, user: &str, source: Ipv4Addr, fai
 fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
     let mut node = TestNode::start(Options::default());
     let endpoint = endpoint(&node);
-    let (wrong, guesser) = (Login::basic("admin", "a-guess-that-is-wrong"), new_network());
+    let wrong = Login::basic("admin", "a-guess-that-is-wrong");
+    let guesser = new_network();
     let slow: Vec<Duration> = (0..4)
         .map(|_| {
             let (status, took) = try_login(&endpoint, guesser, &wrong);
@@ -105,7 +107,8 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
     std::thread::scope(|scope| {
         let burst: Vec<_> = (0..64)
             .map(|number| {
-                let (endpoint, guess) = (&endpoint, format!("guess-number-{number}"));
+                let endpoint = &endpoint;
+                let guess = format!("guess-number-{number}");
                 scope.spawn(move || try_login(endpoint, guesser, &Login::basic("admin", &guess)))
             })
             .collect();
@@ -213,7 +216,8 @@ fn token_is_invalidated_by_expiry_logout_or_a_change_of_its_user() {
     std::thread::sleep(Duration::from_millis(6500));
     assert!(!can_log_in(&node, &short), "its time is over");
 
-    let (one, other) = (fresh(), fresh());
+    let one = fresh();
+    let other = fresh();
     let Login::Bearer(text) = &one else { panic!("a token") };
     let admin = node.call(&node.admin(), "user_logout", json!([text])).expect_err("not theirs");
     assert_eq!(admin["code"], -32003, "nobody ends another's token");

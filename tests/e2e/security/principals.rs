@@ -277,7 +277,8 @@ pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) 
         CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
     let identity = Identity::read(&node.data).expect("the node's identity");
     let key = rcgen::KeyPair::generate().expect("a key");
-    let (public, now) = (key.public_key_pem(), Time(now_us()));
+    let public = key.public_key_pem();
+    let now = Time(now_us());
     let issued = authority.expect("an authority").issue_user_certificate(
         &public,
         &identity.cluster_id,

@@ -271,7 +271,8 @@ type AccessMismatch = String;
 /// Calls every method as one principal. Returns one letter per method and form, and the mismatches.
 fn methods_column(person: &TestPrincipal, admins_job: &str) -> (Vec<String>, Vec<AccessMismatch>) {
     let mut lines = person.session();
-    let (mut letters, mut wrong) = (Vec::new(), Vec::new());
+    let mut letters = Vec::new();
+    let mut wrong = Vec::new();
     for (method, rule, params) in METHODS {
         let mut cell = String::new();
         for form in FORMS {
@@ -279,8 +280,8 @@ fn methods_column(person: &TestPrincipal, admins_job: &str) -> (Vec<String>, Vec
                 lines = person.session();
             }
             let outcome = lines.call(form, method, &params(admins_job));
-            let (met, must) =
-                (AccessResult::from_outcome(&outcome), expected_access(rule, person.rank, form));
+            let met = AccessResult::from_outcome(&outcome);
+            let must = expected_access(rule, person.rank, form);
             cell.push(met.letter());
             if met != must {
                 let title = person.title;
@@ -364,7 +365,8 @@ fn kwargs(name: &str, params: &Value) -> Value {
 
 /// Runs every job as one principal, by `job_exec` and by `/rest`. Each call yields `+` or `f`.
 fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
-    let (mut letters, mut wrong) = (Vec::new(), Vec::new());
+    let mut letters = Vec::new();
+    let mut wrong = Vec::new();
     let mut lines = person.session();
     for (name, who) in JOBS {
         let mut cell = String::new();

@@ -68,7 +68,8 @@ fn hidden_job_is_indistinguishable_from_a_nonexistent_one() {
     let volatile = stage.node.call(&stage.alice, "job_start", volatile).expect("an id");
     let volatile = volatile.as_str().expect("a text");
     // Well-formed ids of jobs that do not exist.
-    let (never, never_volatile) = ("11.987654", "11.v987654");
+    let never = "11.987654";
+    let never_volatile = "11.v987654";
     for method in BY_ID {
         for path in ["/", "/rest"] {
             let of = |id: &str| masked_response(&stage.node, &stage.bob, path, method, id);
@@ -89,7 +90,8 @@ fn hidden_job_is_indistinguishable_from_a_nonexistent_one() {
 #[test]
 fn an_auditor_reads_everything_and_changes_nothing() {
     let stage = VisibilityFixture::new();
-    let (node, auditor) = (&stage.node, &stage.auditor);
+    let node = &stage.node;
+    let auditor = &stage.auditor;
     for id in [&stage.alice_job, &stage.running] {
         for method in ["job_info", "job_result", "job_file", "job_finished", "job_wait"] {
             assert!(node.call(auditor, method, params(method, id)).is_ok(), "{method} {id}");
@@ -124,7 +126,8 @@ fn an_auditor_reads_everything_and_changes_nothing() {
 
 /// Returns the users of all records that `job_history` shows to `login`, across all pages.
 fn history_users(node: &TestNode, login: &Login, filter: &Value) -> BTreeSet<String> {
-    let (mut users, mut cursor) = (BTreeSet::new(), Value::Null);
+    let mut users = BTreeSet::new();
+    let mut cursor = Value::Null;
     loop {
         let mut filter = filter.clone();
         filter["cursor"] = cursor;

@@ -36,7 +36,8 @@ fn status_rows(school: &PermitFixture, login: &Login) -> StatusRows {
 #[test]
 fn advice_gives_its_reason_and_counts_the_callers_devices() {
     let Some(school) = powered_off_fixture() else { return };
-    let (node, admin) = (school.node(), school.node().admin());
+    let node = school.node();
+    let admin = school.node().admin();
     school.issue_permit(&["device_status"], json!({}));
     let rows = status_rows(&school, &admin);
     rows.assert_cells("t1", json!({"advice.rule": "20-off", "advice.because": "state is off"}));

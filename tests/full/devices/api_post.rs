@@ -69,7 +69,8 @@ fn a_follower_starts_every_task_and_cancels_one() {
         assert_fields(&record, json!({"name": job, "outcome": "declined"}));
         assert_mentions(&record, part);
     }
-    let (get, delete) = (format!("GET /api/v1/jobs/{id}"), format!("DELETE /api/v1/jobs/{id}"));
+    let get = format!("GET /api/v1/jobs/{id}");
+    let delete = format!("DELETE /api/v1/jobs/{id}");
     send(&school, 403, &delete, &["-H", "Origin: https://other.invalid"]);
     assert_fields(&send(&school, 200, &get, &[]).json(), json!({"status": "RUNNING"}));
     send(&school, 204, &delete, &[]);

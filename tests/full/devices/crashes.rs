@@ -24,7 +24,8 @@ const SETTLE_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the node indices of the master and the two followers. The first follower acts first.
 fn master_and_followers(cluster: &TestCluster) -> [usize; 3] {
-    let (master, mut places) = (cluster.master(), [0, 1, 2]);
+    let master = cluster.master();
+    let mut places = [0, 1, 2];
     places.sort_by_key(|place| *place != master);
     places
 }
@@ -83,7 +84,8 @@ impl<'a> PausedReboots<'a> {
             let result = assert_rebooted(cluster, id, &machine.name, "ssh");
             assert_eq!((machine.requests(), machine.bmc.state().resets.len()), (1, 0));
             let request = first_request(cluster, id);
-            let (node, end) = (&request["node"], &request["result"]);
+            let node = &request["node"];
+            let end = &request["result"];
             println!("{}: one request, by node {node}, {end}: {result}", machine.name);
         }
     }
@@ -181,7 +183,8 @@ fn only_shim(cluster: &TestCluster) -> Pid {
 /// intent is recorded.
 fn stall_last_probe(cluster: &TestCluster, machine: &SteppedMachine) -> String {
     // The last probe comes right after the one that reads the boot id.
-    let (gate, boot) = (machine.write("gate", ""), machine.write("boot", "first"));
+    let gate = machine.write("gate", "");
+    let boot = machine.write("boot", "first");
     let wait = format!("echo here >>{gate}; while ! grep -q open {gate}; do sleep 0.1; done");
     let ssh = json!({"boot_id": ["timeout", "8", "sh", "-c", format!("{wait}; cat {boot}")]});
     cluster.output("device_set", json!({"devices": machine.name, "ssh": ssh}));

@@ -74,7 +74,8 @@ fn remote_check_gets_arguments_verbatim_and_needs_exec_enabled() {
     // Unlike other shells, fish reads backslashes inside single quotes.
     let fish = "ForceCommand fish --no-config -c \"$SSH_ORIGINAL_COMMAND\"";
     let _sshds = [Sshd::start(&lab, host(1)), Sshd::start_with(&lab, host(2), fish)];
-    let (words, note) = ("it's \"a\" $HOME; `id` \\ * | #", "'$(id)' & b");
+    let words = "it's \"a\" $HOME; `id` \\ * | #";
+    let note = "'$(id)' & b";
     let argv = ["/usr/bin/printf", "<%s>", words, "", "{label:note}"];
     let probe = |node: TestNode| {
         sshd::store_key(&lab, &node, sshd::KEY);

@@ -18,7 +18,8 @@ fn is_silent(machine: &u32) -> bool {
 
 /// Runs `act` alongside a loop of read jobs. Prints its duration and the latency of the reads.
 fn measure<T: Send>(node: &TestNode, title: &str, act: impl FnOnce() -> T + Send) -> T {
-    let (mut wire, login) = (node.connect(), node.admin());
+    let mut wire = node.connect();
+    let login = node.admin();
     std::thread::scope(|scope| {
         let begun = Instant::now();
         let acting = scope.spawn(move || (act(), begun.elapsed()));

@@ -204,7 +204,8 @@ fn blades_of_sushy_are_rebooted_and_switched_off() {
 fn blades_of_sushy_are_drained_for_a_reboot_and_cycled_by_permit() {
     let Some(lab) = Lab::open(&[slurm::PROBE]) else { return };
     let Some(bmc) = Sushy::start(&lab, &[(1, "On"), (2, "On")]) else { return };
-    let (slurm, node) = (Slurm::start(&lab, 1, &["n0001"]), lab.start_node());
+    let slurm = Slurm::start(&lab, 1, &["n0001"]);
+    let node = lab.start_node();
     for (machine, group) in [(1, "compute"), (2, "teaching")] {
         let mut fields = device_fields(1, "redfish");
         (fields["address"], fields["groups"]) = (json!(host(10 + machine)), json!([group]));

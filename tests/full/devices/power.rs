@@ -55,7 +55,8 @@ fn sushy_switches_one_blade_off_and_another_on() {
 #[test]
 fn ipmi_sim_switches_off_and_on() {
     let Some(lab) = Lab::open(&[ipmi::PROBE]) else { return };
-    let (bmc, node) = (IpmiSim::start(&lab, 1), lab.start_node());
+    let bmc = IpmiSim::start(&lab, 1);
+    let node = lab.start_node();
     set_device(&node, "m1", device_fields(1, "ipmi"));
     trust(&node, "m1");
     for to in ["off", "on"] {

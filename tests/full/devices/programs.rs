@@ -63,7 +63,8 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
 #[test]
 fn a_hold_declines_everybody_else_until_it_is_released() {
     let Some(school) = PermitFixture::open(1, 2, &[]) else { return };
-    let (node, admin) = (school.node(), school.node().admin());
+    let node = school.node();
+    let admin = school.node().admin();
     let alice = node.create_user("alice", 1102, "exaadm");
     assert_outcome(
         &node.exec_as(&alice, "device_hold", json!({"devices": "t1", "why": "on loan"})),
@@ -172,7 +173,8 @@ fn cancel_stops_a_program_and_frees_its_device() {
 #[test]
 fn rekeying_program_pins_the_new_host_key_once() {
     let Some(school) = PermitFixture::open(1, 1, &[sshd::PROBE]) else { return };
-    let (node, first) = (school.node(), enable_ssh(&school));
+    let node = school.node();
+    let first = enable_ssh(&school);
     let argv = json!(["/bin/sh", school.lab.folder.join("wait"), "{name}"]);
     school.define("program", "reimage", json!({"argv": argv, "acts": true, "rekeys": true}));
     let id = school.start_job(&node.admin(), "device_run", run_params("t1", "reimage"));

@@ -82,7 +82,8 @@ fn a_firmware_update_holds_an_act_back_until_it_ends_or_the_act_is_forced() {
         machine.bmc.state().set_update_state("Running");
         machine.set_reboot_script(INSTANT_REBOOT);
     }
-    let (waiting, forced) = (start_reboot(&cluster, "m1"), start_forced_reboot(&cluster, "m2"));
+    let waiting = start_reboot(&cluster, "m1");
+    let forced = start_forced_reboot(&cluster, "m2");
     patient.bmc.wait_for_reads(UPDATE, 2);
     assert_rebooted(&cluster, &forced, "m2", "ssh");
     cluster.wait_for("the job names the task", |cluster| {

@@ -9,7 +9,8 @@ use serde_json::json;
 fn slurm_check_keeps_reasons_verbatim_and_calls_sinfo_once() {
     let Some(lab) = Lab::open(&[slurm::PROBE]) else { return };
     lab.record("sinfo");
-    let (slurm, node) = (Slurm::start(&lab, 30, &["n0001", "n0002"]), lab.start_node());
+    let slurm = Slurm::start(&lab, 30, &["n0001", "n0002"]);
+    let node = lab.start_node();
     set_device(&node, "n[0001-0030]", json!({"address": host(1), "scheduler": "slurm"}));
     let mark = lab.folder.join("mark");
     let reason = format!("a|b; $(touch {0}) `touch {0}` #4711 & 'c' || $HOME ", mark.display());

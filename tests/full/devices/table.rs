@@ -36,7 +36,8 @@ fn a_wrong_bmc_password_is_refused_and_a_dead_bmc_is_silent() {
 fn ipmitool_always_gets_a_cipher_suite_and_never_waits_for_a_dead_bmc() {
     let Some(lab) = Lab::open(&[ipmi::PROBE]) else { return };
     lab.record("ipmitool");
-    let (_sim, node) = (IpmiSim::start(&lab, 1), lab.start_node());
+    let _sim = IpmiSim::start(&lab, 1);
+    let node = lab.start_node();
     lab.silence(&[bmc(2)]);
     set_device(&node, "m1", device_fields(1, "ipmi"));
     set_device(&node, "m2", device_fields(2, "ipmi"));
@@ -112,7 +113,8 @@ fn flooding_or_redirecting_bmc_fails_only_its_own_check() {
 #[test]
 fn all_ssh_checks_share_one_login() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let (daemon, node) = (Sshd::start(&lab, host(1)), lab.start_node());
+    let daemon = Sshd::start(&lab, host(1));
+    let node = lab.start_node();
     sshd::store_key(&lab, &node, sshd::KEY);
     set_device(
         &node,
@@ -136,7 +138,8 @@ fn all_ssh_checks_share_one_login() {
 #[test]
 fn probe_results_are_cached_up_to_max_age() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (bmc, node) = (MockRedfishBmc::start(&lab, 1), lab.start_node());
+    let bmc = MockRedfishBmc::start(&lab, 1);
+    let node = lab.start_node();
     set_device(&node, "m1", device_fields(1, "redfish"));
     trust(&node, "m1");
     let probe = |max_age_s: u32| {

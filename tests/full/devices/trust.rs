@@ -23,7 +23,8 @@ fn assert_power(node: &TestNode, device: &str, cell: &str) {
 fn no_secret_appears_in_arguments_logs_records_or_errors() {
     let Some(lab) = Lab::open(&[sshd::PROBE, ipmi::PROBE]) else { return };
     ["ssh", "ipmitool"].iter().for_each(|program| lab.record(program));
-    let (_sshd, _sim) = (Sshd::start(&lab, host(1)), IpmiSim::start(&lab, 1));
+    let _sshd = Sshd::start(&lab, host(1));
+    let _sim = IpmiSim::start(&lab, 1);
     let bmc = MockRedfishBmc::start(&lab, 2);
     let mut node = TestNode::start(lab.options().set("log.level", "debug"));
     store_credential(&node, "bmc-a", PASSWORD);
@@ -68,7 +69,8 @@ fn no_secret_appears_in_arguments_logs_records_or_errors() {
 #[test]
 fn a_bmc_whose_key_is_unknown_or_has_changed_gets_no_password() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (old, node) = (MockRedfishBmc::start(&lab, 1), lab.start_node());
+    let old = MockRedfishBmc::start(&lab, 1);
+    let node = lab.start_node();
     set_device(&node, "m1", device_fields(1, "redfish"));
     assert_power(&node, "m1", "refused");
     assert!(old.state().passwords.is_empty());
@@ -91,7 +93,8 @@ fn a_bmc_whose_key_is_unknown_or_has_changed_gets_no_password() {
 #[test]
 fn a_renewed_certificate_with_the_old_key_passes() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (key, node) = (KeyPair::generate().expect("a key"), lab.start_node());
+    let key = KeyPair::generate().expect("a key");
+    let node = lab.start_node();
     set_device(&node, "m1", device_fields(1, "redfish"));
     for (name, outcome) in [("first", "pinned"), ("renewed", "kept")] {
         let params = CertificateParams::new([name.to_owned()]).expect("a name");
@@ -112,7 +115,9 @@ fn new_ca() -> CertifiedIssuer<'static, KeyPair> {
 #[test]
 fn a_certificate_must_be_signed_by_the_ca_and_match_the_address() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (ours, foreign, node) = (new_ca(), new_ca(), lab.start_node());
+    let ours = new_ca();
+    let foreign = new_ca();
+    let node = lab.start_node();
     for (machine, signer, named, cell) in
         [(1, &ours, 1, "on"), (2, &ours, 1, "refused"), (3, &foreign, 3, "refused")]
     {
@@ -131,7 +136,8 @@ fn a_certificate_must_be_signed_by_the_ca_and_match_the_address() {
 #[test]
 fn a_denied_login_is_not_repeated_until_the_credential_is_set() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (bmc, node) = (MockRedfishBmc::start(&lab, 1), lab.start_node());
+    let bmc = MockRedfishBmc::start(&lab, 1);
+    let node = lab.start_node();
     set_device(&node, "m1", device_fields(1, "redfish"));
     trust(&node, "m1");
     store_credential(&node, "bmc-a", "mistyped");
@@ -152,7 +158,8 @@ fn a_denied_login_is_not_repeated_until_the_credential_is_set() {
 #[test]
 fn sessions_on_a_bmc_without_basic_auth_are_deleted_even_after_errors() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (bmc, node) = (MockRedfishBmc::start(&lab, 1), lab.start_node());
+    let bmc = MockRedfishBmc::start(&lab, 1);
+    let node = lab.start_node();
     bmc.state().wants_session = true;
     set_device(&node, "m1", device_fields(1, "redfish"));
     trust(&node, "m1");
@@ -179,7 +186,8 @@ fn ipmi_gets_only_a_credential_that_allows_it() {
 #[test]
 fn ssh_logs_in_only_to_a_host_whose_key_is_pinned() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let (old, node) = (Sshd::start(&lab, host(1)), lab.start_node());
+    let old = Sshd::start(&lab, host(1));
+    let node = lab.start_node();
     sshd::store_key(&lab, &node, sshd::KEY);
     set_device(&node, "m1", json!({"address": host(1), "ssh": sshd::login()}));
     let probe = || StatusRows::probe(&node, "m1", &["ssh", "load"]);

@@ -27,7 +27,8 @@ fn offset_clock(node: &mut TestNode, offset: &str) {
 /// Waits until the node at index `place` reports `change` in a `node` event about `node`.
 #[track_caller]
 fn wait_for_node_event(site: &NamespacedCluster, place: usize, node: usize, change: &str) {
-    let (here, admin) = (site.node(place), site.cluster.admin());
+    let here = site.node(place);
+    let admin = site.cluster.admin();
     let follow = json!([{"kinds": ["node"], "since": "0.0"}]);
     let id = here.call(&admin, "subscribe", follow).expect("it is the master");
     eventually(change, || {

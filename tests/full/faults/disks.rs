@@ -81,7 +81,8 @@ fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
-    let (master, follower) = (site.cluster.master(), site.follower());
+    let master = site.cluster.master();
+    let follower = site.follower();
     let injected = SyncFaultInjector::attach(site.node(follower), "error=EIO");
     assert_exits_on_sync_error(&mut site.cluster.nodes[follower]);
     drop(injected);
@@ -96,7 +97,8 @@ fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     // master.
     make_master(&site.cluster, 3 - master - follower);
     let failed = node_name(follower);
-    let (stopped, started) = ([failed, "stopped", "sync"], [failed, "started", "failed"]);
+    let stopped = [failed, "stopped", "sync"];
+    let started = [failed, "started", "failed"];
     let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
     answer.assert_in_order(&[&stopped, &started]);
     answer.single_row(&stopped);
@@ -121,8 +123,10 @@ fn a_master_whose_sync_fails_exits_and_is_replaced() {
     site.run(master);
     load.stop_and_verify("EIO under the master");
     // Query only after the load has ended, because its ledger treats any other job as a fault.
-    let (failed, successor) = (node_name(master), node_name(next));
-    let (stopped, new) = ([failed, "stopped", "sync"], [successor, "master", failed, "sync"]);
+    let failed = node_name(master);
+    let successor = node_name(next);
+    let stopped = [failed, "stopped", "sync"];
+    let new = [successor, "master", failed, "sync"];
     let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
     // The failing master hands over, so its successor may lead shortly before the process exits.
     answer.assert_in_order(&[&stopped]);
@@ -154,7 +158,8 @@ fn a_follower_with_a_slow_disk_does_not_slow_clients() {
         return;
     }
     let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
-    let (master, follower) = (site.cluster.master(), site.follower());
+    let master = site.cluster.master();
+    let follower = site.follower();
     let before = median_latency(site.node(master), "job_start", 60);
     let injected = SyncFaultInjector::attach(
         site.node(follower),
@@ -257,7 +262,8 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     }
     let mut disks = Vec::new();
     let Some(mut site) = start_on_small_disks(&mut disks) else { return };
-    let (master, follower) = (site.cluster.master(), site.follower());
+    let master = site.cluster.master();
+    let follower = site.follower();
     assert!(set_value(&site, 1).is_ok());
     fill_disk(site.node(follower), 20 * MIB);
     eventually("it tells", || reports_low_disk(site.node(follower)).then_some(()));

@@ -26,7 +26,8 @@ const LIMIT_S: f64 = 30.0;
 fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> String {
     let others = site.others(stays);
     let mut dice = SplitMixRng::new(11);
-    let (mut cut, mut killed) = (0, 0);
+    let mut cut = 0;
+    let mut killed = 0;
     while Instant::now() < until {
         if is_confirmed_master(site.node(stays)) {
             // Hand over leadership, because a master would not forward any call.
@@ -112,7 +113,8 @@ fn find_violations(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> 
     let none = Vec::new();
     let mut wrong = Vec::new();
     let mut raised: BTreeMap<(String, &str), u32> = BTreeMap::new();
-    let (mut keyed, mut again) = (0, 0);
+    let mut keyed = 0;
+    let mut again = 0;
     for call in calls {
         let path = call["path"].as_str().unwrap_or_default();
         let jobs = history.get(path).unwrap_or(&none);

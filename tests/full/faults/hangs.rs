@@ -23,7 +23,8 @@ struct FreezableDisk(PathBuf);
 impl FreezableDisk {
     #[track_caller]
     fn mount_for(node: &TestNode) -> FreezableDisk {
-        let (image, aside) = (node.folder.join("disk"), node.folder.join("aside"));
+        let image = node.folder.join("disk");
+        let aside = node.folder.join("aside");
         let file = std::fs::File::create(&image).expect("a new file");
         file.set_len(2 << 30).expect("a sparse file");
         run(command("mkfs.ext4", &["-q", "-F"]).arg(&image), "").ok();

@@ -23,7 +23,8 @@ fn let_load_run() {
 /// Asserts that the old master steps down within the time limit, and returns the time it took.
 #[track_caller]
 fn wait_for_step_down(site: &NamespacedCluster, old: usize) -> Duration {
-    let (begun, node) = (Instant::now(), site.node(old));
+    let begun = Instant::now();
+    let node = site.node(old);
     loop {
         let asked = Instant::now();
         let wire = Wire::tls_within(node.address, &node.ca_file, None, RESPONSE_TIMEOUT);
@@ -123,7 +124,8 @@ fn a_master_that_cannot_send_is_replaced() {
 fn a_partitioned_follower_causes_no_election_when_it_returns() {
     let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
-    let (master, follower) = (site.cluster.master(), site.follower());
+    let master = site.cluster.master();
+    let follower = site.follower();
     site.net.isolate(follower);
     // Wait until the follower has tried an election. The randomized timeout is up to twice the
     // configured one.

@@ -52,14 +52,16 @@ impl Load {
         let patient = rpc(LEDGER_TIMEOUTS);
         let ledger = runtime.block_on(Ledger::open(&patient, PathBuf::new()));
         let ledger = ledger.unwrap_or_else(|error| panic!("{error}"));
-        let (stop, pulse) = (Arc::<AtomicBool>::default(), Arc::<DowntimeMeter>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let pulse = Arc::<DowntimeMeter>::default();
         let mut dice = SplitMixRng::new(u64::from(std::process::id()));
         let mut writings = Vec::new();
         for number in 0..clients {
             let dice = SplitMixRng::new(dice.next_u64());
             let round = String::new();
             let writer = Writer { number, round, user: false, marks: None, dice };
-            let (stop, pulse) = (stop.clone(), pulse.clone());
+            let stop = stop.clone();
+            let pulse = pulse.clone();
             let roamer =
                 FailoverWriter { writer, rpc: rpc(timeouts(number)), revision: 0, stop, pulse };
             writings.push(runtime.spawn(roamer.run()));

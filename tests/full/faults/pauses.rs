@@ -33,7 +33,8 @@ fn read_call() -> Value {
 /// Increments the counter on the current master until stopped, one acknowledged call at a time.
 /// Stores the last value in `counted` and returns the job ids.
 fn increment_counter(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<String> {
-    let (mut ids, mut number) = (Vec::new(), counted.load(Ordering::SeqCst));
+    let mut ids = Vec::new();
+    let mut number = counted.load(Ordering::SeqCst);
     let mut served_by = 0;
     while !stop.load(Ordering::SeqCst) {
         let result = eventually("a step of the counter", || {
@@ -101,7 +102,8 @@ fn a_resumed_master_serves_no_stale_reads() {
         site.cluster.exec("config_set", set_counter_call(0)[1]["params"].clone())["result_code"],
         0
     );
-    let (counted, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let counted = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let master = site.cluster.master();
     let nodes: Vec<&TestNode> = site.cluster.nodes.iter().collect();
     let old = nodes[master];
@@ -115,13 +117,15 @@ fn a_resumed_master_serves_no_stale_reads() {
         let watching: Vec<_> = nodes
             .iter()
             .map(|node| {
-                let (counted, stop) = (&counted, &stop);
+                let counted = &counted;
+                let stop = &stop;
                 scope.spawn(move || check_reads(node, counted, stop))
             })
             .collect();
         std::thread::sleep(2 * ELECTION);
         old.signal(Signal::SIGSTOP);
-        let (paused, before) = (Instant::now(), counted.load(Ordering::SeqCst));
+        let paused = Instant::now();
+        let before = counted.load(Ordering::SeqCst);
         let least = send_reads(old, &mut wires, &counted);
         let during = eventually("the others elect a master and go on", || {
             Some(counted.load(Ordering::SeqCst) - before).filter(|steps| *steps > 0)

@@ -17,7 +17,8 @@ fn exec(cluster: &TestCluster, login: &Login, job: &str, params: Value, reason: 
 
 #[test]
 fn repeated_undone_and_concurrent_changes_are_reported_in_order() {
-    let (mut seed, cluster) = (IncidentRng::new(1), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(1);
+    let cluster = TestCluster::start(1, &options());
     let [one, other, ..] = seed.user_names();
     let logins = [(one, 2001), (other, 2002)]
         .map(|(who, id)| cluster.nodes[0].create_user(who, id, "exaadm"));
@@ -30,7 +31,8 @@ fn repeated_undone_and_concurrent_changes_are_reported_in_order() {
     let ids = made.each_ref().map(job_id);
     let undo = cluster.exec("config_undo", json!({"revision": made[2]["result_revision"]}));
     let answer = what_happened(&cluster, json!({"about": PATH}));
-    let (now, before) = (format!("{second} since"), format!("Before that {third}"));
+    let now = format!("{second} since");
+    let before = format!("Before that {third}");
     answer.assert_first_line(&[&now, "admin", &job_id(&undo), &before, one, &ids[2], &why]);
     answer.assert_in_order(&[
         &[one, "config_set", &ids[0], &why],
@@ -55,7 +57,8 @@ fn repeated_undone_and_concurrent_changes_are_reported_in_order() {
 fn a_query_about_the_past_returns_the_value_at_that_time() {
     let cluster = TestCluster::start(1, &options());
     change_value(&cluster, "first");
-    let (id, until) = (change_value(&cluster, "second"), wall_now());
+    let id = change_value(&cluster, "second");
+    let until = wall_now();
     change_value(&cluster, "third");
     let answer = what_happened(&cluster, json!({"about": "app/step", "until": until}));
     answer.assert_first_line(&["second since", &id, "Before that first"]);
@@ -63,7 +66,8 @@ fn a_query_about_the_past_returns_the_value_at_that_time() {
 
 #[test]
 fn a_failed_job_is_traced_to_the_change_of_its_input() {
-    let (mut seed, cluster) = (IncidentRng::new(2), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(2);
+    let cluster = TestCluster::start(1, &options());
     let ([who, gone, ..], group) = (seed.user_names(), seed.one_of(&["monitor", "auditor"]));
     let login = cluster.nodes[0].create_user(who, 3006, "exaadm");
     cluster.nodes[0].create_user(gone, 3001, "exaadm");
@@ -109,7 +113,8 @@ fn a_running_job_is_reported_only_to_authorized_users() {
 
 #[test]
 fn a_right_revoked_during_a_job_is_reported_in_order() {
-    let (mut seed, mut cluster) = (IncidentRng::new(3), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(3);
+    let mut cluster = TestCluster::start(1, &options());
     let [who, ..] = seed.user_names();
     let login = cluster.nodes[0].create_user(who, 2001, "exaadm");
     let id = during_a_job(&mut cluster, (&login, 0), |cluster| {
@@ -135,14 +140,16 @@ fn a_right_revoked_during_a_job_is_reported_in_order() {
 
 #[test]
 fn a_user_limited_to_own_jobs_gets_no_foreign_or_false_information() {
-    let (mut seed, cluster) = (IncidentRng::new(4), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(4);
+    let cluster = TestCluster::start(1, &options());
     let ([who, other, nobody, ..], node) = (seed.user_names(), &cluster.nodes[0]);
-    let (login, others) =
-        (node.create_user(who, 2001, "exaadm"), node.create_user(other, 2002, "exaadm"));
+    let login = node.create_user(who, 2001, "exaadm");
+    let others = node.create_user(other, 2002, "exaadm");
     let set = |login: &Login, text: &str| {
         job_id(&exec(&cluster, login, "config_set", json!({"path": PATH, "value": text}), text))
     };
-    let (own, foreign) = (set(&login, "mine"), set(&others, "canary"));
+    let own = set(&login, "mine");
+    let foreign = set(&others, "canary");
     cluster.output("user_modify", json!({"username": who, "group": "exausers"}));
     wait_for_facts(&cluster, json!({}), &[&[who, "login"], &[other, "config_set", "canary"]]);
     let ask = |params: Value| node.exec_as(&login, "what_happened", params);

@@ -24,7 +24,8 @@ fn can_set_clocks() -> bool {
 /// Sets a node's wall clock ahead of the true time. The first call takes effect at the node's next
 /// start.
 fn set_clock(node: &mut TestNode, ahead_s: i64) {
-    let (file, new) = (node.folder.join("clock"), node.folder.join("clock.new"));
+    let file = node.folder.join("clock");
+    let new = node.folder.join("clock.new");
     std::fs::write(&new, format!("+{ahead_s}\n")).expect("a file of the test");
     std::fs::rename(new, &file).expect("a file of the test");
     node.set_env("LD_PRELOAD", LIBRARY);
@@ -77,7 +78,8 @@ fn changes_keep_their_true_times_across_clock_steps_and_a_handover() {
     cluster.nodes[place].restart();
     make_master(&cluster, place);
     let since = wall_now();
-    let (mut made, mut meanwhile) = (vec![TimedChange::perform(&cluster, 0)], Vec::new());
+    let mut made = vec![TimedChange::perform(&cluster, 0)];
+    let mut meanwhile = Vec::new();
     let steps = ["ahead by 4", "ahead by 3153", "back by 3153"];
     let steps = steps.map(|text| [node_name(place), "clock_step", text]);
     for (ahead_s, step) in [41, TEN_YEARS_S, 0].into_iter().zip(&steps) {
@@ -114,8 +116,8 @@ fn an_observation_from_a_skewed_node_is_reported_at_its_true_time() {
     cluster.nodes[place].restart();
     let before = TimedChange::perform(&cluster, 0);
     fail_to_log_in(&cluster.nodes[place], who);
-    let (ever, failed) =
-        (json!({"since": Time(0), "until": "2200-01-01T00:00:00Z"}), [who, "login_failed"]);
+    let ever = json!({"since": Time(0), "until": "2200-01-01T00:00:00Z"});
+    let failed = [who, "login_failed"];
     wait_for_facts(&cluster, ever, &[&failed]);
     let after = TimedChange::perform(&cluster, 0);
     let answer = what_happened(&cluster, json!({}));

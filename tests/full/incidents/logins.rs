@@ -17,7 +17,8 @@ const FAILURES_OF_A_SOURCE: u64 = 80;
 /// Passes connections on to the node, each from another loopback address.
 async fn relay(listener: TcpListener, node: SocketAddr) -> std::io::Result<()> {
     for source in 1..=SOURCES {
-        let (mut near, socket) = (listener.accept().await?.0, TcpSocket::new_v4()?);
+        let mut near = listener.accept().await?.0;
+        let socket = TcpSocket::new_v4()?;
         socket.bind(([127, 0, 99, source], 0).into())?;
         let mut far = socket.connect(node).await?;
         near.set_nodelay(true).and(far.set_nodelay(true))?;
@@ -50,7 +51,8 @@ fn ten_thousand_failures(node: &TestNode, user: &str) {
 
 #[test]
 fn failures_as_root_are_found_among_ten_thousand_others() {
-    let (mut seed, mut cluster) = (IncidentRng::new(10), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(10);
+    let mut cluster = TestCluster::start(1, &options());
     let node = &cluster.nodes[0];
     ten_thousand_failures(node, seed.user_names()[0]);
     std::thread::scope(|scope| {
@@ -70,10 +72,12 @@ fn failures_as_root_are_found_among_ten_thousand_others() {
 
 #[test]
 fn repeated_login_failures_are_listed_before_a_later_change() {
-    let (mut seed, mut cluster) = (IncidentRng::new(11), TestCluster::start(1, &options()));
+    let mut seed = IncidentRng::new(11);
+    let mut cluster = TestCluster::start(1, &options());
     let ([who, ..], count) = (seed.user_names(), 2 + seed.below(2));
     (0..count).for_each(|_| fail_to_log_in(&cluster.nodes[0], who));
-    let (id, until) = (change_value(&cluster, "after"), wall_now());
+    let id = change_value(&cluster, "after");
+    let until = wall_now();
     cluster.nodes[0].restart();
     wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
     let answer = what_happened(&cluster, json!({"until": until}));

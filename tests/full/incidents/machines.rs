@@ -52,15 +52,16 @@ fn a_full_disk_a_manual_edit_and_a_rejoin_are_reported() {
     let since = json!({"since": wall_now()});
     let published = cluster.nodes[master].data.join("config/cluster.yaml");
     std::fs::write(published, "edited: by hand\n").expect("its folder is there");
-    let (edit, disk) = ([node_name(master), "hand_edit"], [node_name(full), "problem", "disk"]);
+    let edit = [node_name(master), "hand_edit"];
+    let disk = [node_name(full), "problem", "disk"];
     let answer = wait_for_facts(&cluster, since.clone(), &[&edit, &disk]);
     answer.assert_first_line(&[node_name(full), "since", "the disk is nearly full"]);
 
     cluster.output("node_remove", json!({"nid": 11 + gone, "force": true}));
     cluster.nodes[gone] = TestNode::join(&cluster.nodes[master], 11 + gone as u32, options());
     cluster.nodes[gone].run();
-    let (joined, started) =
-        ([node_name(gone), "joined"], [node_name(gone), "started", "the first time"]);
+    let joined = [node_name(gone), "joined"];
+    let started = [node_name(gone), "started", "the first time"];
     let answer = wait_for_facts(&cluster, since, &[&joined, &started]);
     answer.assert_in_order(&[
         &edit,
@@ -73,8 +74,10 @@ fn a_full_disk_a_manual_edit_and_a_rejoin_are_reported() {
 
 #[test]
 fn a_new_certificate_is_reported_without_its_key() {
-    let (mut cluster, authority) = (TestCluster::start(1, &options()), Authority::new());
-    let (node, since) = (&mut cluster.nodes[0], wall_now());
+    let mut cluster = TestCluster::start(1, &options());
+    let authority = Authority::new();
+    let node = &mut cluster.nodes[0];
+    let since = wall_now();
     let (cert, key) = authority.for_node(node);
     node.output("cert_update", json!({"cert": cert, "key": key, "ca": authority.pem}));
     node.ca_file = node.folder.join("new-ca.crt");

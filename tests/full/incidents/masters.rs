@@ -14,7 +14,8 @@ use tiebeam_tests::{Login, TestNode, Wire};
 #[test]
 fn a_job_that_spans_a_handover_is_reported_with_both_masters() {
     let (mut cluster, [first, second, third]) = start_three_voters(&mut IncidentRng::new(5));
-    let (since, admin) = (wall_now(), cluster.admin());
+    let since = wall_now();
+    let admin = cluster.admin();
     let id = during_a_job(&mut cluster, (&admin, third), |cluster| make_master(cluster, second));
     let new = [node_name(second), "master", &format!("{} handed over", node_name(first))];
     let answer = wait_for_facts(&cluster, json!({"since": since}), &[&new]);
@@ -32,8 +33,10 @@ fn a_stopped_master_is_distinguished_from_a_killed_one() {
     let mut seed = IncidentRng::new(6);
     let (mut cluster, _) = start_three_voters(&mut seed);
     for is_killed in seed.shuffled([false, true]) {
-        let (since, place) = (wall_now(), cluster.master());
-        let (old, before) = (node_name(place), change_value(&cluster, "before"));
+        let since = wall_now();
+        let place = cluster.master();
+        let old = node_name(place);
+        let before = change_value(&cluster, "before");
         cluster.nodes[place].signal(if is_killed { Signal::SIGKILL } else { Signal::SIGTERM });
         cluster.nodes[place].wait_for_exit();
         let successor = node_name(cluster.master());
@@ -57,7 +60,8 @@ fn a_stopped_master_is_distinguished_from_a_killed_one() {
 #[test]
 fn a_master_restarted_before_the_election_is_reported_as_killed() {
     let (mut cluster, [place, ..]) = start_three_voters(&mut IncidentRng::new(7));
-    let (since, old) = (wall_now(), node_name(place));
+    let since = wall_now();
+    let old = node_name(place);
     cluster.nodes[place].kill9();
     cluster.nodes[place].run();
     let answer =
@@ -72,9 +76,11 @@ fn a_master_restarted_before_the_election_is_reported_as_killed() {
 fn long_and_short_outages_of_the_master_are_reported() {
     let (mut cluster, _) = start_three_voters(&mut IncidentRng::new(8));
     for is_long in [true, false] {
-        let (since, place) = (json!({"since": wall_now()}), cluster.master());
+        let since = json!({"since": wall_now()});
+        let place = cluster.master();
         // Take the node out of the list, because a call to a suspended process would block.
-        let (old, frozen) = (node_name(place), cluster.nodes.remove(place));
+        let old = node_name(place);
+        let frozen = cluster.nodes.remove(place);
         frozen.signal(Signal::SIGSTOP);
         let new = ["", "master", &format!("{old} was silent")];
         let answer = wait_for_facts(&cluster, since.clone(), &[&new]);

@@ -305,7 +305,8 @@ impl MachineRootFs {
             tree.folder.join("upper").display(),
             tree.folder.join("work").display()
         );
-        let (kind, flags) = (Some("overlay"), MsFlags::empty());
+        let kind = Some("overlay");
+        let flags = MsFlags::empty();
         tree.mounted = mount(kind, &tree.root(), kind, flags, Some(options.as_str())).is_ok();
         if !tree.mounted {
             let mut copy = command("cp", &["--archive", "--reflink=auto", "--no-target-directory"]);

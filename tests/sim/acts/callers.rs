@@ -54,7 +54,8 @@ async fn act_after_timed_out_reboot(sim: &Sim) {
 }
 
 fn random_event(site: &mut SimulatedSite, devices: &[&'static str]) {
-    let (device, node) = (site.pick(devices), site.pick(&VOTERS));
+    let device = site.pick(devices);
+    let node = site.pick(&VOTERS);
     let voter = format!("n{node}");
     match site.dice.below(60) {
         0 => start_as_root(site, "device_hold", json!({"devices": device, "why": "on loan"})),
@@ -83,7 +84,8 @@ fn start_as_root(site: &mut SimulatedSite, job: &str, params: Value) {
 }
 
 fn issue_permit(site: &mut SimulatedSite) {
-    let (uses, may) = (site.pick(&[1, 2, 3]), ["device_reboot", "device_power", "device_run"]);
+    let uses = site.pick(&[1, 2, 3]);
+    let may = ["device_reboot", "device_power", "device_run"];
     site.ledger.uses_left += uses;
     let permit = json!({"to": HOLDER, "may": may, "devices": "group:rack", "uses": uses});
     start_as_root(site, "permit_issue", permit);

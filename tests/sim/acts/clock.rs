@@ -50,7 +50,8 @@ impl Clock {
     }
 
     pub async fn sleep(&self, us: u64) {
-        let (end_us, mut is_set) = (self.now_us() + us, false);
+        let end_us = self.now_us() + us;
+        let mut is_set = false;
         let wait = poll_fn(|context| {
             if self.now_us() >= end_us {
                 return Poll::Ready(());
@@ -71,7 +72,8 @@ impl Clock {
             self.now_us.store(at_us, Relaxed);
             return wakers.into_iter().for_each(Waker::wake);
         };
-        let (waker, mut future) = (Waker::from(task.clone()), task.future.lock().unwrap());
+        let waker = Waker::from(task.clone());
+        let mut future = task.future.lock().unwrap();
         future.take_if(|future| future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
     }
 

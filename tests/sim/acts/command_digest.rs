@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 fn a_power_request_serializes_as_at_the_feature_level_before_acts() {
     let sim = Sim::new(setup::state(), 0, None);
     let call = kwargs(json!({"devices": "d1", "to": "off"}));
-    let (id, waiter) = (sim.site().start("admin", "device_power", call).unwrap(), sim.clone());
+    let id = sim.site().start("admin", "device_power", call).unwrap();
+    let waiter = sim.clone();
     let has_intent =
         |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_device_request_intent());
     sim.run(async move { assert!(waiter.wait_until(60 * SECOND, has_intent).await) });

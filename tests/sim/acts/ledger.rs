@@ -79,7 +79,8 @@ impl SimulatedSite {
     /// Checks a request for duplicates and permit use, before it takes effect.
     pub fn check_arrival(&mut self, sequence: u64, key: &str) {
         let job = self.state.jobs[&sequence].clone();
-        let (record, device) = (&job.record, job.own_device_action().unwrap().device.as_str());
+        let record = &job.record;
+        let device = job.own_device_action().unwrap().device.as_str();
         self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
         let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
@@ -163,7 +164,8 @@ impl SimulatedSite {
     }
 
     pub fn archive(&mut self, record: Arc<JobRecord>) {
-        let (outcome, why) = (record.outcome.unwrap(), record.result.result_desc.as_deref());
+        let outcome = record.outcome.unwrap();
+        let why = record.result.result_desc.as_deref();
         let why = why.unwrap_or_default();
         self.trace(format!("job {} ends {} {why}", record.job, outcome.name()));
         if record.kind == tiebeam_proto::Kind::Act && record.mode != Mode::DryRun {

@@ -60,7 +60,8 @@ impl SimulatedSite {
 
     /// Whether the master considers the member online.
     pub fn seems_online(&self, node: u32) -> bool {
-        let (machine, now_us) = (self.machine_of(node), self.now_us());
+        let machine = self.machine_of(node);
+        let now_us = self.now_us();
         let seems_up = (machine.phase == Phase::Up) == (now_us >= machine.noticed_us);
         self.plant == Some(ActFault::AllOnline)
             || node == self.master
@@ -76,7 +77,8 @@ impl SimulatedSite {
 
     /// Schedules a shutdown. The machine responds normally until the shutdown completes.
     pub fn shut_down(&mut self, name: &str, then: Phase) {
-        let (at_us, machine) = (self.random_end_us(), self.machine(name));
+        let at_us = self.random_end_us();
+        let machine = self.machine(name);
         if machine.phase == Phase::Up {
             machine.next.get_or_insert((at_us, then));
         }

@@ -33,8 +33,8 @@ impl SimulatedSite {
         job: &str,
         kwargs: JobCallOptions,
     ) -> Result<String, JobError> {
-        let (state, declaration) =
-            (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
+        let state = &*self.state;
+        let declaration = &tiebeam_jobs::find_job(job).unwrap().declaration;
         let principal = CallingUserAndTime {
             user,
             now: tiebeam_core::credential_expiry::ClusterAndWallTime::from_cluster_time(
@@ -59,7 +59,8 @@ impl SimulatedSite {
             return Ok(id);
         }
         (declaration.state_check)(state, principal, &call.params)?;
-        let (inputs, master) = (json!(call.params).to_string(), (self.master, state.term));
+        let inputs = json!(call.params).to_string();
+        let master = (self.master, state.term);
         let submission =
             call.build_submission(state, master, RedactedParams::default(), Some(inputs.clone()));
         let answer =
@@ -81,12 +82,14 @@ pub fn run_scheduler(sim: &Sim) {
     for job in site.state.overdue_jobs(site.now_us()) {
         site.cancel(job, true);
     }
-    let (due, time) = (site.state.due_jobs(), Time(0));
+    let due = site.state.due_jobs();
+    let time = Time(0);
     for job in due.schedule {
         site.apply(Body::Schedule(ScheduleJobProposal { job, time }));
     }
     for (job, _) in due.commit {
-        let (jobs, applied) = (vec![job], VOTERS.into());
+        let jobs = vec![job];
+        let applied = VOTERS.into();
         site.apply(Body::Committed(CommitJobsProposal {
             jobs,
             time,
@@ -144,7 +147,8 @@ async fn run_to_end(world: &JobWorld) {
 }
 
 async fn plan(world: &JobWorld, run: &mut JobFunctionDriver) -> JobPlan {
-    let (job, view) = (run.job().clone(), run.state_seen_by_job().clone());
+    let job = run.job().clone();
+    let view = run.state_seen_by_job().clone();
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
     let user = job.record.user.to_string();
     let handle = tiebeam_jobs::Run::new(user, params, view, Arc::new(world.clone()));
@@ -155,7 +159,8 @@ async fn plan(world: &JobWorld, run: &mut JobFunctionDriver) -> JobPlan {
             result = &mut function => Some(result),
             () = world.sim.clock.sleep(SECOND) => None,
         };
-        let (state, now_us) = (world.sim.site().state.clone(), world.sim.clock.now_us());
+        let state = world.sim.site().state.clone();
+        let now_us = world.sim.clock.now_us();
         let is_stopping = run.check_stop_requested(&state, now_us);
         if let Some(result) = result {
             let plan = handle.into_plan(result, job.record.mode == Mode::DryRun);

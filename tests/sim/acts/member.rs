@@ -28,7 +28,9 @@ pub fn poll_commands(sim: &Sim) {
                 && site.journal.insert((job.sequence, command.key.clone()))
             {
                 let request: CommandRequest = serde_json::from_str(&command.spec).unwrap();
-                let (job, command, act) = (job.sequence, command.clone(), request.act.unwrap());
+                let job = job.sequence;
+                let command = command.clone();
+                let act = request.act.unwrap();
                 sim.clock.spawn(Request { sim: sim.clone(), job, command, act, boot: life }.run());
             }
         }

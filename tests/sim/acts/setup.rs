@@ -34,10 +34,8 @@ fn add_voter(state: &mut State, node: u32) {
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
-        let (role, body) = (
-            change.raft_id_and_role(),
-            Body::Member(AutomaticMemberStatusChange::Seated { change }),
-        );
+        let role = change.raft_id_and_role();
+        let body = Body::Member(AutomaticMemberStatusChange::Seated { change });
         assert!(
             state.apply_conf_change(state.applied + 1, 1, role, Some(&Proposal { header, body })).2
         );

@@ -146,7 +146,8 @@ impl Sim {
 
     /// Runs the cluster until `script` ends or an invariant is broken.
     pub fn run(&self, script: impl Future<Output = ()> + Send + 'static) {
-        let (sim, ended) = (self.clone(), self.clone());
+        let sim = self.clone();
+        let ended = self.clone();
         self.clock.spawn(async move {
             script.await;
             ended.site().is_over = true;

@@ -88,7 +88,8 @@ impl JobWorld {
     }
 
     async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
-        let (intent, began_us) = (self.intent(&request), self.cluster_time_us());
+        let intent = self.intent(&request);
+        let began_us = self.cluster_time_us();
         loop {
             let due_us = device_request_expiry::request_expiry_us(
                 &self.latest_state(),
@@ -147,7 +148,8 @@ impl JobWorld {
     }
 
     fn start_child_job(&self, part: ChildJobRequest) -> Result<String, JobError> {
-        let (parent, mut site) = (self.own_job().unwrap(), self.sim.site());
+        let parent = self.own_job().unwrap();
+        let mut site = self.sim.site();
         if let Some(begun) = site.state.live_child_by_key(&parent, &part.key) {
             return Ok(begun.record.job.to_string());
         }
@@ -219,7 +221,8 @@ impl stub::StubWorld for JobWorld {
     }
 
     fn record_value(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
-        let (world, key) = (self.clone(), key.to_owned());
+        let world = self.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             if World::recorded_value(&world, &key).is_none() {
                 let recorded = MemoizedJobValueProposal { job: world.job, key: key.clone(), value };

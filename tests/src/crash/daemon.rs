@@ -98,7 +98,8 @@ impl CrashTestNode {
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder)?;
         // A build that runs beside this must not change what is started in the next round.
-        let (from, program) = (program(options)?, folder.join("tiebeamd"));
+        let from = program(options)?;
+        let program = folder.join("tiebeamd");
         fs::hard_link(&from, &program).or_else(|_| fs::copy(&from, &program).map(drop))?;
         Ok(CrashTestNode {
             data: folder.join("node"),

@@ -139,7 +139,8 @@ pub fn has_first_log_segment(data: &Path) -> bool {
 /// The folder cannot be read.
 pub fn is_complete(data: &Path) -> Result<bool, Failure> {
     let history = data.join("history");
-    let (segments, sealed) = (files(&history, "", ".seg")?, files(&history, "", ".idx")?);
+    let segments = files(&history, "", ".seg")?;
+    let sealed = files(&history, "", ".idx")?;
     Ok(snapshot_count(data)? >= 2
         && files(&data.join("log"), "seg-", "")?.len() >= 3
         && !sealed.is_empty()
@@ -153,7 +154,8 @@ fn open(path: &Path) -> Result<File, Failure> {
 
 /// Flips one bit of the byte at offset `at`.
 fn flip(path: &Path, at: u64) -> Result<(), Failure> {
-    let (file, mut byte) = (open(path)?, [0]);
+    let file = open(path)?;
+    let mut byte = [0];
     file.read_exact_at(&mut byte, at)?;
     file.write_all_at(&[byte[0] ^ 0x10], at)?;
     Ok(())
@@ -181,7 +183,8 @@ fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
     for path in files(&data.join("log"), "seg-", "")?.into_iter().rev() {
         let file = open(&path)?;
         let end = read_u64(&file, HEADS[newer_head(&file)?] + DURABLE_TO)?;
-        let (mut at, mut records) = (RECORDS_START, Vec::new());
+        let mut at = RECORDS_START;
+        let mut records = Vec::new();
         while at + RECORD_HEADER <= end {
             records.push(at);
             let length = read_u64(&file, at)? >> 32;

@@ -64,7 +64,9 @@ impl CorruptionReport {
 
     /// Prints the table and the findings.
     pub fn print(&self) {
-        let (count, jobs, took) = (self.rows.len(), self.jobs, self.took.as_secs_f64());
+        let count = self.rows.len();
+        let jobs = self.jobs;
+        let took = self.took.as_secs_f64();
         println!("{count} cases of damage, {jobs} acknowledged jobs, {took:.1} s");
         println!("what | check says | node says | verdict");
         for CorruptionResult { what, check, node, wrong } in &self.rows {
@@ -124,7 +126,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
 async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Ledger, Failure> {
     let mut rpc = subject.rpc()?;
     let mut ledger = Ledger::open(&rpc, subject.marks.clone()).await?;
-    let (mut written, mut again) = (0, false);
+    let mut written = 0;
+    let mut again = false;
     while !damage::is_complete(&subject.data)? {
         if written >= VALUES_MAX {
             return Err(format!("no sealed segment after {written} values").into());

@@ -281,7 +281,8 @@ impl Ledger {
         }
         let now = revision(rpc).await?;
         if !revisions.iter().copied().eq(self.revision + 1..=now) {
-            let (from, made) = (self.revision, revisions.len());
+            let from = self.revision;
+            let made = revisions.len();
             self.add_finding(format!(
                 "from revision {from} to {now}, jobs made {made}: {revisions:?}"
             ));
@@ -343,7 +344,8 @@ impl Ledger {
             let there = path.split('/').skip(1).fold(&tree, |tree, name| &tree[name]);
             if there != value {
                 let short = |value: &Value| value.to_string().chars().take(60).collect::<String>();
-                let (there, value) = (short(there), short(value));
+                let there = short(there);
+                let value = short(value);
                 wrong.push(format!("{path} is {there}; revision {revision} made it {value}"));
             }
         }

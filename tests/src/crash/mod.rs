@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn random_values_repeat_for_a_seed_and_stay_in_range() {
-        let (mut one, mut other) = (SplitMixRng::new(7), SplitMixRng::new(7));
+        let mut one = SplitMixRng::new(7);
+        let mut other = SplitMixRng::new(7);
         for _ in 0..1000 {
             assert_eq!(one.next_u64(), other.next_u64());
             let time = one.millis(20, 30).as_millis();

@@ -50,7 +50,8 @@ impl PowerLossReport {
             println!("power: not run: {reason}");
             return;
         }
-        let (rounds, took) = (self.rounds, self.took.as_secs_f64());
+        let rounds = self.rounds;
+        let took = self.took.as_secs_f64();
         let each = took / f64::from(rounds.max(1));
         println!(
             "{rounds} rounds of lost power, seed {}, {took:.1} s ({each:.2} s a round)",
@@ -239,6 +240,7 @@ impl PowerLossRun {
 
 /// Copies the image with its holes.
 fn copy_image(from: &Path, to: &Path) -> Result<(), Failure> {
-    let (from, to) = (from.to_string_lossy(), to.to_string_lossy());
+    let from = from.to_string_lossy();
+    let to = to.to_string_lossy();
     run("cp", &["--sparse=always", "--reflink=auto", &from, &to]).map(drop)
 }

@@ -35,7 +35,8 @@ fn parents() -> BTreeMap<u32, u32> {
         };
         let text = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
         let mut fields = text.rsplit(") ").next().unwrap_or_default().split(' ');
-        let (state, parent) = (fields.next(), fields.next().and_then(|field| field.parse().ok()));
+        let state = fields.next();
+        let parent = fields.next().and_then(|field| field.parse().ok());
         if let (Some(state), Some(parent)) = (state, parent)
             && !matches!(state, "Z" | "X")
         {

@@ -160,7 +160,8 @@ impl FailoverReport {
         println!("{} rounds of failover, seed {}, {took:.1} s", self.rounds, self.seed);
         println!("master | rounds | acknowledged | left open | of these had run | jobs");
         for (blow, kind) in &self.kinds {
-            let (name, tally) = (blow.name(), &kind.tally);
+            let name = blow.name();
+            let tally = &kind.tally;
             let counts = [tally.acknowledged, tally.sent_again, tally.had_run, tally.jobs];
             let counts = counts.map(|count| count.to_string()).join(" | ");
             println!("{name} | {} | {counts}", kind.rounds);
@@ -190,7 +191,8 @@ pub fn rounds(options: &Options) -> Result<FailoverReport, Failure> {
     let token = token(&cluster)?;
     let dice = SplitMixRng::new(options.seed);
     let report = FailoverReport { seed: options.seed, ..FailoverReport::default() };
-    let (ledger, marks) = (Ledger::default(), PathBuf::new());
+    let ledger = Ledger::default();
+    let marks = PathBuf::new();
     let mut run = FailoverRun { options, runtime, cluster, token, ledger, dice, report };
     let rpc = run.rpc(LEDGER_TIMEOUTS)?;
     run.ledger = run.runtime.block_on(Ledger::open(&rpc, marks))?;
@@ -280,7 +282,8 @@ impl FailoverRun<'_> {
             .map_err(|error| format!("round {round}, seed {}: {error}", self.options.seed))?;
         let tally = std::mem::replace(&mut self.ledger.tally, before);
         if self.options.loud {
-            let (name, acknowledged) = (blow.name(), tally.acknowledged);
+            let name = blow.name();
+            let acknowledged = tally.acknowledged;
             println!("round {round}: {name}; {acknowledged} acknowledged; silence {silence:?}");
         }
         let kind = self.report.kinds.entry(blow).or_default();
@@ -326,7 +329,8 @@ impl FailoverRun<'_> {
             };
             let revision = self.ledger.revision_of(&writer::counter_path(number));
             let rpc = self.rpc(writer::timeouts(number))?;
-            let (stop, pulse) = (load.stop.clone(), load.pulse.clone());
+            let stop = load.stop.clone();
+            let pulse = load.pulse.clone();
             let roamer = FailoverWriter { writer, rpc, revision, stop, pulse };
             load.writings.push(self.runtime.spawn(roamer.run()));
         }

@@ -36,7 +36,8 @@ pub fn timeouts(number: u64) -> RpcTimeouts {
 /// A key as clients make them: a UUIDv7.
 fn request_id(dice: &mut SplitMixRng) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (high, low) = (dice.next_u64(), dice.next_u64());
+    let high = dice.next_u64();
+    let low = dice.next_u64();
     let variant = 0x8000 | low >> 50;
     format!(
         "{:08x}-{:04x}-7{:03x}-{variant:04x}-{:012x}",

@@ -83,7 +83,8 @@ impl Simulation {
         self.catch_up(at);
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(()) };
-        let (applied_state, own) = (process.applied_state.clone(), process.identity.node);
+        let applied_state = process.applied_state.clone();
+        let own = process.identity.node;
         let trackers = &mut machine.programs.trackers;
         let caught_up = trackers.caught_up == CaughtUp::Yes;
         let agent = trackers.agent.get_or_insert_with(|| TrackedNodeCommands::new(own, planted));
@@ -250,7 +251,8 @@ impl Simulation {
             }
         }
         let nonce = format!("attempt-{}", self.next_number());
-        let (epoch, digest) = (command.epoch, command.digest.clone());
+        let epoch = command.epoch;
+        let digest = command.digest.clone();
         let line = JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
             return Ok(Some(CommandAgentActionResult::StartFailed(why)));

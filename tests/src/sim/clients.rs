@@ -303,7 +303,8 @@ impl Simulation {
                 operation.unknown.then_some(RegisterResult::Unknown)
             }
         };
-        let (called, returned) = (operation.called, self.next_number());
+        let called = operation.called;
+        let returned = self.next_number();
         let observed = result.map(|seen| ObservedCall { client, called, returned, act, seen });
         if let Some(ObservedCall { act, seen, .. }) = &observed {
             if let RegisterResult::Done(Some(revision)) = seen {
@@ -356,8 +357,8 @@ impl Simulation {
                 (call("group_create", json!({"groupname": group, "groupid": id})), None)
             }
             18 => {
-                let (wait, deadline) =
-                    (self.rng.random_below(2_000), 1 + self.rng.random_below(60));
+                let wait = self.rng.random_below(2_000);
+                let deadline = 1 + self.rng.random_below(60);
                 let changes = json!({"jobs": {"commit_wait_ms": wait, "deadline_s": deadline}});
                 (call("general_settings", json!({"changes": changes})), None)
             }

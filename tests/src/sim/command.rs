@@ -172,7 +172,8 @@ impl Command {
         result?;
         let sums = sums.into_inner().unwrap_or_else(PoisonError::into_inner);
         let seconds = begin.elapsed().as_secs_f64();
-        let (ran, failed) = (sums.ran, sums.failed);
+        let ran = sums.ran;
+        let failed = sums.failed;
         let rate = ran as f64 / seconds;
         println!("{sums}");
         println!("{ran} seeds, {failed} failed; {seconds:.1} s, {rate:.2} seeds/s");

@@ -73,8 +73,9 @@ impl Simulation {
     /// Returns `None` while the commit wait lasts, then whether this node may answer the call.
     pub(super) fn poll_commit_wait(&self, at: usize, wait: &WaitForMembersToApply) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
-        let (applied_state, own, heard) =
-            (&process.applied_state, process.identity.node, self.member_view(at));
+        let applied_state = &process.applied_state;
+        let own = process.identity.node;
+        let heard = self.member_view(at);
         let reached = commit_wait::lowest_applied_index(applied_state, own, &heard);
         let over = wait.is_over(reached, self.clock_us(at));
         over.then(|| wait.status(applied_state, own, process.leadership(), &heard).is_some())

@@ -286,7 +286,8 @@ impl Simulation {
         let calls = std::mem::take(&mut machine.pipeline).calls;
         for (_, call) in calls {
             let delay = self.rng.random_below(1_000);
-            let (client, attempt) = (call.client, call.attempt);
+            let client = call.client;
+            let attempt = call.attempt;
             self.schedule(delay, Event::Lost { client, attempt });
         }
         if self.settings.scripted {
@@ -313,7 +314,8 @@ impl Simulation {
         let path = paths[self.rng.random_below(paths.len() as u64) as usize].clone();
         let used = copy.file_content(&path).unwrap_or_default();
         let used = used.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
-        let (offset, bit) = (self.rng.random_below(used), self.rng.random_below(8) as u8);
+        let offset = self.rng.random_below(used);
+        let bit = self.rng.random_below(8) as u8;
         if !copy.flip_bit(&path, offset, bit) {
             return Ok(());
         }

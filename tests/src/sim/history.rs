@@ -369,7 +369,8 @@ impl Archive {
         }
         self.failed = true;
         self.disk.crash_point("history.write.before")?;
-        let (mut bytes, mut records) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut records = Vec::new();
         let mut end = newest.end;
         for archived in self.unwritten.drain(..) {
             push_record(&mut bytes, &archived.link.this, &archived.canonical);
@@ -440,7 +441,8 @@ fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<OpenFileHandle, DiskErr
 pub(super) fn read_all(disk: &MemDisk) -> (Vec<HashedRecord>, Head) {
     // Use an empty cache, so that this final check verifies every record again.
     let library = DecodeCache::default();
-    let (mut records, mut at) = (Vec::new(), Head::EMPTY);
+    let mut records = Vec::new();
+    let mut at = Head::EMPTY;
     for index_before in files(disk) {
         let path = extent_path(Head { index: index_before, ..Head::EMPTY });
         let bytes = disk.file_content(&path).unwrap_or_default();

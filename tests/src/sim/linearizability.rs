@@ -281,7 +281,8 @@ fn is_linearizable(
     calls: &[ObservedCall],
 ) -> bool {
     let unanswered = writes.iter().filter_map(|(write, unanswered)| {
-        let (act, seen) = (unanswered.clone()?, RegisterResult::Done(Some(write.revision)));
+        let act = unanswered.clone()?;
+        let seen = RegisterResult::Done(Some(write.revision));
         Some(ObservedCall { client: usize::MAX, called: 0, returned: u64::MAX, act, seen })
     });
     let unanswered: Vec<ObservedCall> = unanswered.collect();
@@ -434,7 +435,8 @@ mod tests {
         let rounds = 60;
         let mut calls = vec![call(9, (0, 10_000), set(1, Some(5)), RegisterResult::Conflict)];
         for round in 0..rounds {
-            let (at, value) = (20 * round + 1, 100 + round);
+            let at = 20 * round + 1;
+            let value = 100 + round;
             calls.push(call(
                 0,
                 (at, at + 12),

@@ -182,7 +182,8 @@ impl Simulation {
     pub(super) fn drive_replica(&mut self, at: usize) {
         let Some(process) = &mut self.machines[at].process else { return };
         let round = process.drain_outputs();
-        let (writes, entries) = (process.has_writes(), process.has_entries());
+        let writes = process.has_writes();
+        let entries = process.has_entries();
         if let Some(role) = round.role {
             self.role_changed(at, role);
         }
@@ -414,7 +415,8 @@ impl Simulation {
         if drawn && !self.machines[at].lost {
             self.machines[at].disk.crash_after_mutations(self.rng.random_below(40));
         }
-        let (nonce, clock_us) = (self.rng.next_u64(), self.clock_us(at));
+        let nonce = self.rng.next_u64();
+        let clock_us = self.clock_us(at);
         let machine = &mut self.machines[at];
         match Process::start(&machine.disk, machine.identity.clone(), nonce, clock_us) {
             started if machine.lost => Ok(self.check_start_refused(at, started.map(drop))?),

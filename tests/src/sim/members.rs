@@ -241,7 +241,8 @@ impl Simulation {
         let applied_state = process.applied_state.clone();
         let knows = |raft_id: u64| process.membership().contains(raft_id);
         let machine = &self.machines[at];
-        let (node, raft_id) = (machine.identity.node, machine.identity.raft);
+        let node = machine.identity.node;
+        let raft_id = machine.identity.raft;
         let Some(member) = applied_state.members.get(&node) else {
             let raft_id = applied_state.next_raft_id(node);
             self.machines[at].identity.raft = raft_id;
@@ -281,7 +282,8 @@ impl Simulation {
 
     fn next_leave_step(&self, at: usize, master: usize, steps_down: bool) -> Step {
         let Some(process) = &self.machines[master].process else { return Step::Nothing };
-        let (node, raft_id) = (self.machines[at].identity.node, self.machines[at].identity.raft);
+        let node = self.machines[at].identity.node;
+        let raft_id = self.machines[at].identity.raft;
         let seated =
             process.applied_state.members.get(&node).filter(|member| member.raft_id == raft_id);
         let Some(member) = seated else { return Step::Done };
@@ -311,7 +313,8 @@ impl Simulation {
     /// the join is retried, as an operator would.
     fn boot_joined(&mut self, at: usize, master: usize) -> Result<(), Halt> {
         let Some(giver) = &self.machines[master].process else { return Ok(()) };
-        let (state, membership) = (giver.applied_state.clone(), giver.membership().clone());
+        let state = giver.applied_state.clone();
+        let membership = giver.membership().clone();
         let seed = self.rng.next_u64();
         let machine: &mut Machine = &mut self.machines[at];
         machine.disk = MemDisk::new();

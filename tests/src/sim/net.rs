@@ -140,8 +140,8 @@ impl Net {
         rng: &mut SeededRng,
     ) -> Vec<u64> {
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
-        let (lost, doubled) =
-            (rng.random_below(1_000) < self.loss, rng.random_below(1_000) < self.doubling);
+        let lost = rng.random_below(1_000) < self.loss;
+        let doubled = rng.random_below(1_000) < self.doubling;
         let mut moment = || {
             now_us.max(link.clogged_until_us) + MIN_LATENCY_US + rng.random_below(self.spread_us)
         };

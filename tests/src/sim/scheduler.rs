@@ -64,9 +64,11 @@ impl Simulation {
     pub(super) fn run_scheduler(&mut self, at: usize) -> Result<(), Halt> {
         self.applied_changed(at)?;
         self.resume_jobs(at);
-        let (planted, now_us) = (self.injected_faults(), self.now_us);
+        let planted = self.injected_faults();
+        let now_us = self.now_us;
         let Some(process) = &self.machines[at].process else { return Ok(()) };
-        let (applied_state, leadership) = (process.applied_state.clone(), process.leadership());
+        let applied_state = process.applied_state.clone();
+        let leadership = process.leadership();
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = true;
         if conducting.busy || now_us < conducting.rests_until_us {
@@ -138,7 +140,8 @@ impl Simulation {
 
     fn start_job(&mut self, at: usize, sequence: u64) {
         let Some(process) = &self.machines[at].process else { return };
-        let (applied_state, leadership) = (process.applied_state.clone(), process.leadership());
+        let applied_state = process.applied_state.clone();
+        let leadership = process.leadership();
         let Some(job) = applied_state.jobs.get(&sequence) else {
             return self.remove_running_job(at, sequence);
         };
@@ -182,7 +185,8 @@ impl Simulation {
 
     /// Runs the function of a job on the long path, and proposes its end or its commands.
     pub(super) fn run_job(&mut self, at: usize, sequence: u64) -> Result<(), Halt> {
-        let (now_us, machine) = (self.clock_us(at), &mut self.machines[at]);
+        let now_us = self.clock_us(at);
+        let machine = &mut self.machines[at];
         let Some(applied_state) =
             machine.process.as_ref().map(|process| process.applied_state.clone())
         else {

@@ -356,7 +356,8 @@ impl ScriptRunner {
 
     fn cancel(&mut self, job: u64) -> Result<Vec<String>, String> {
         let at = self.master().ok_or("there is no master")?;
-        let (user, time) = ("admin".to_owned(), self.simulation.wall_clock(at));
+        let user = "admin".to_owned();
+        let time = self.simulation.wall_clock(at);
         let body = Body::Cancel(CancelJobProposal { job, user, time, late: false });
         self.simulation.propose(at, super::pipeline::TicketOwner::Agent, body);
         self.simulation.drive_replica(at);
@@ -392,8 +393,8 @@ impl ScriptRunner {
                 None => String::new(),
                 Some(gap) => format!(", lacks records up to {}", gap.last),
             };
-            let (applied, revision) =
-                (process.applied_state.applied, process.applied_state.revision);
+            let applied = process.applied_state.applied;
+            let revision = process.applied_state.revision;
             let node = machine.identity.node;
             format!("n{node}: {leads}, applied {applied}, revision {revision}{history}")
         };

@@ -162,7 +162,8 @@ impl Simulation {
         let shims = &mut machine.programs.shims;
         let boot = shims.boot;
         let Some(shim) = shims.shims.get(name) else { return Ok(()) };
-        let (nonce, command) = (shim.nonce.clone(), shim.command.clone());
+        let nonce = shim.nonce.clone();
+        let command = shim.command.clone();
         let ordered_at = shim.ordered_at;
         self.schedule_local(at, 1, Event::PollCommands);
         let machine = &mut self.machines[at];

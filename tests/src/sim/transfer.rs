@@ -71,7 +71,9 @@ impl Simulation {
             Some(old) if old.manifest == manifest => old.chunks,
             _ => vec![None; manifest.chunks.len()],
         };
-        let (asked, asked_tick, moved_tick) = (BTreeSet::new(), ticks, ticks);
+        let asked = BTreeSet::new();
+        let asked_tick = ticks;
+        let moved_tick = ticks;
         let fetch = Fetch { from, message, manifest, chunks, asked, asked_tick, moved_tick };
         transfers.fetch = Some(fetch);
         self.request_chunks(at);
@@ -85,7 +87,8 @@ impl Simulation {
             fetch.asked.clear();
         }
         fetch.asked_tick = transfers.ticks;
-        let (from, index) = (fetch.from, fetch.manifest.index);
+        let from = fetch.from;
+        let index = fetch.manifest.index;
         let room = INFLIGHT_MAX.saturating_sub(fetch.asked.len());
         let missing = fetch.chunks.iter().enumerate().filter(|(_, chunk)| chunk.is_none());
         let missing = missing.map(|(nth, _)| nth).filter(|nth| !fetch.asked.contains(nth));

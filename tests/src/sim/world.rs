@@ -102,7 +102,8 @@ pub(super) struct SimWorld {
 /// Runs a job function from its start. Recorded results return at once, and the run is suspended at
 /// the first missing one.
 pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> PlanOutcome {
-    let (state, wanted) = (world.state.clone(), world.wanted.clone());
+    let state = world.state.clone();
+    let wanted = world.wanted.clone();
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
     let mut function = pin!((job.run)(run.clone()));
     let polled = function.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -184,8 +185,10 @@ impl stub::StubWorld for SimWorld {
             let error = refusal.clone().into();
             return Box::pin(async { Err(error) });
         }
-        let (sequence, digest) = (live.job.sequence, digest_of(&request));
-        let (command, node) = ((sequence, request.key.as_str()), live.presence(&request));
+        let sequence = live.job.sequence;
+        let digest = digest_of(&request);
+        let command = (sequence, request.key.as_str());
+        let node = live.presence(&request);
         let wants = |wanted| {
             self.wanted.lock().unwrap_or_else(PoisonError::into_inner).push(wanted);
         };

@@ -168,7 +168,9 @@ fn has_unclosed_delimiter(value: &str) -> bool {
     if !matches!(first, '[' | '{' | '"' | '\'') || value.starts_with("{<") {
         return false;
     }
-    let (mut depth, mut quote, mut escaped) = (0_i32, None, false);
+    let mut depth = 0_i32;
+    let mut quote = None;
+    let mut escaped = false;
     for c in value.chars() {
         match (quote, c) {
             (Some('"'), '\\') if !escaped => {

@@ -125,7 +125,8 @@ enum OptionArity {
 }
 
 fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<String>) {
-    let (mut options, mut inline) = (Vec::new(), Vec::<String>::new());
+    let mut options = Vec::new();
+    let mut inline = Vec::<String>::new();
     let mut rest = rest.into_iter();
     while let Some(word) = rest.next() {
         if word == "--" {

@@ -199,7 +199,8 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
         })
     };
     let (typed, before) = words.split_last()?;
-    let (mut kept, mut job) = (Vec::new(), None);
+    let mut kept = Vec::new();
+    let mut job = None;
     let mut rest = before.iter();
     while let Some(word) = rest.next() {
         if takes_value(word) {

@@ -46,7 +46,9 @@ fn print_command_output(
 ) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
     let is_raw = !session.screen.json && !session.screen.terminal;
-    let (mut from, mut bytes, mut buffered) = (Some(0), 0, Vec::new());
+    let mut from = Some(0);
+    let mut bytes = 0;
+    let mut buffered = Vec::new();
     let mut printed = 0;
     while let Some(at) = from {
         let piece = match client.output_piece(job, command, at) {

@@ -131,7 +131,9 @@ pub fn render_event(event: &Value, screen: &OutputSettings) -> String {
             (line, status_tone(outcome))
         }
         "command" => {
-            let (job, command, result) = (text("job"), text("command"), text("result"));
+            let job = text("job");
+            let command = text("command");
+            let result = text("result");
             (format!("{job} {command} on node {}: {result}", event["node"]), status_tone(result))
         }
         "config" => {

@@ -173,7 +173,8 @@ mod tests {
             members.push(json!({"role": "learner", "state": "online"}));
             tolerable_voter_failures(&members)
         };
-        let (on, off) = ("online", "offline");
+        let on = "online";
+        let off = "offline";
         assert_eq!(spare(&[on]), 0);
         assert_eq!(spare(&[on, on]), 0);
         assert_eq!(spare(&[on, "suspended", on]), 1);

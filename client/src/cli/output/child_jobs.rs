@@ -30,10 +30,8 @@ fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> Str
         }
         (outcome, None) if outcome.is_empty() => text(&child["key"]),
         (outcome, _) => {
-            let (word, why) = (
-                screen.colourize(&outcome, status_tone(&outcome)),
-                text(&child["result"]["result_desc"]),
-            );
+            let word = screen.colourize(&outcome, status_tone(&outcome));
+            let why = text(&child["result"]["result_desc"]);
             format!("{}: {word} {why}", text(&child["key"]))
         }
     };
@@ -64,11 +62,12 @@ impl ChildJobProgressLines {
         client: &Client,
         screen: &OutputSettings,
     ) -> Result<String, Error> {
-        let (mut before, mut moved, mut ended) =
-            (std::mem::take(&mut self.0), String::new(), String::new());
+        let mut before = std::mem::take(&mut self.0);
+        let mut moved = String::new();
+        let mut ended = String::new();
         for (depth, child) in running_descendant_jobs(info, 1) {
-            let (id, now) =
-                (child["job"].as_str().unwrap_or_default(), render_child_job(child, depth, screen));
+            let id = child["job"].as_str().unwrap_or_default();
+            let now = render_child_job(child, depth, screen);
             if before.remove(id).is_none_or(|(_, printed)| printed != now) {
                 moved += &now;
             }

@@ -133,7 +133,8 @@ impl CliError {
                 CliError::Call(Error::RpcUnknown { code, .. }) => json!(code),
                 _ => json!(null),
             };
-            let (field, hint) = (self.invalid_field_name(), self.hint());
+            let field = self.invalid_field_name();
+            let hint = self.hint();
             let mut error = json!({
                 "name": self.error_name(), "message": self.full_message(), "code": code,
                 "field": field, "hint": hint,

@@ -23,7 +23,8 @@ fn is_diff_entry(change: &Value) -> bool {
 
 fn render_change(change: &Value, screen: &OutputSettings) -> String {
     let path = screen.escape_line(change["path"].as_str().unwrap_or_default());
-    let (old, new) = (screen.render_inline(&change["old"]), screen.render_inline(&change["value"]));
+    let old = screen.render_inline(&change["old"]);
+    let new = screen.render_inline(&change["value"]);
     match change["op"].as_str() {
         Some("add") => screen.colourize(&format!("+ {path}: {new}"), TextColour::Good),
         Some("remove") if change["old"].is_null() => {

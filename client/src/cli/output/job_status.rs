@@ -37,7 +37,8 @@ impl JobStatusChange {
             let fact = json!({"job": job, "time": self.time, "kind": self.kind, "text": self.text});
             return screen.escape_text(&format!("{fact}\n")).into_owned();
         }
-        let (time, text) = (screen.format_time(&self.time), screen.escape_line(&self.text));
+        let time = screen.format_time(&self.time);
+        let text = screen.escape_line(&self.text);
         if screen.terminal {
             format!("{} {}\n", screen.dim(&time), screen.colourize(&text, self.tone))
         } else {

@@ -439,7 +439,8 @@ mod tests {
 
     /// Resolves the target for `url` against a client file that has a login and a certificate.
     fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> ClusterConnectionTarget {
-        let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
+        let cert = Some("/file/cert".into());
+        let key = Some("/file/key".into());
         let members = vec!["10.0.0.4:20003".into()];
         let file = ClientConfigFile { members, cert, key, ..environment().file };
         let env = ClientEnvAndConfigFile { file, other_ca, ..ClientEnvAndConfigFile::default() };

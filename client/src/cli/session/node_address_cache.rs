@@ -26,7 +26,8 @@ pub struct NodeAddressCacheFile(PathBuf);
 impl NodeAddressCacheFile {
     /// The cache for a target. Returns `None` for a unix socket, or without a home directory.
     pub fn for_target(target: &ClusterConnectionTarget) -> Option<NodeAddressCacheFile> {
-        let (first, ca) = (target.urls.first()?, std::fs::read(target.ca.as_ref()?).ok()?);
+        let first = target.urls.first()?;
+        let ca = std::fs::read(target.ca.as_ref()?).ok()?;
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
         let cache = cache
             .filter(|path| path.is_absolute())

@@ -227,7 +227,8 @@ impl State {
 /// The topmost path that changes when `at` is set. Parent maps that the write creates belong to the
 /// change, because an undo would otherwise leave them behind.
 fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
-    let (mut top, mut node) = (ConfigPath::root(), Some(config.root()));
+    let mut top = ConfigPath::root();
+    let mut node = Some(config.root());
     for name in at.segments() {
         let Some(map) = node.and_then(|node| node.as_map()) else { break };
         (top, node) = (top.child(&name), map.get(&name));

@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn last_permit_use_goes_to_one_job_only() {
         let state = &mut state_with_permit(1);
-        let (first, second) = (start_act(state, "n1", true), start_act(state, "n2", true));
+        let first = start_act(state, "n1", true);
+        let second = start_act(state, "n2", true);
         assert!(try_send_intent(state, second, 11));
         assert!(!try_send_intent(state, first, 11));
         assert!(try_send_intent(state, second, 12), "its next rung");

@@ -79,7 +79,9 @@ impl State {
             RaftApplyEffect::Event(event) => event_record(&event.body),
             _ => None,
         });
-        let (by, log, time) = (entry.header.proposer, entry.index, entry.header.wall);
+        let by = entry.header.proposer;
+        let log = entry.index;
+        let time = entry.header.wall;
         for event in events.collect::<Vec<_>>() {
             self.archive_record(
                 entry,
@@ -147,7 +149,8 @@ mod tests {
         assert!(apply(&mut state, hand_edit()).is_empty(), "it is an event only");
         assert_eq!(state.chain.proof, HistoryDigestChainHead::default());
         state.feature_level = feature_level::RECORDED;
-        let (mut link, first) = (state.chain.head, state.chain.index + 1);
+        let mut link = state.chain.head;
+        let first = state.chain.index + 1;
         for _ in 0..3 {
             let record = apply(&mut state, hand_edit()).remove(0);
             link = proof::link(&link, &proof::digest(&record.canonical));
@@ -180,7 +183,8 @@ mod tests {
         let mut state = fixture::single_node_state();
         let call = JobSubmission { user: Arc::from("admin"), ..config_set_submission(&state) };
         apply(&mut state, Body::Submit(Box::new(call)));
-        let (begun, job) = (state.applied, state.last_job);
+        let begun = state.applied;
+        let job = state.last_job;
         let late = crate::raft_proposal::CancelJobProposal {
             job,
             user: "admin".into(),

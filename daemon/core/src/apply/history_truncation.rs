@@ -122,7 +122,8 @@ mod tests {
             // State is already past revision 2000, but the archived tree must be that revision's.
             apply(state, committed(vec![1, 2, 3]))
         };
-        let (records, again) = (run(&mut one), run(&mut two));
+        let records = run(&mut one);
+        let again = run(&mut two);
         assert_eq!((&records, one.state_digest()), (&again, two.state_digest()));
         let values: Vec<Value> =
             records.iter().map(|r| serde_json::from_slice(&r.canonical).unwrap()).collect();

@@ -75,8 +75,8 @@ impl State {
             return self.time_out_waiting_job(entry, job, time);
         }
         let job = self.take_waiting_job(job);
-        let (user, submitted_revision) =
-            (&job.record.user, job.start.and_then(|start| start.credential_revision));
+        let user = &job.record.user;
+        let submitted_revision = job.start.and_then(|start| start.credential_revision);
         let is_changed =
             submitted_revision.is_some() && submitted_revision != self.user_entry_revision(user);
         let changed =

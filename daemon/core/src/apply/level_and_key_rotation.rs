@@ -75,7 +75,8 @@ mod tests {
     use crate::replicated_state::{Member, State};
 
     fn with_member(node: u32) -> (State, u64) {
-        let (mut state, raft_id) = (single_node_state(), u64::from(node) << 16 | 1);
+        let mut state = single_node_state();
+        let raft_id = u64::from(node) << 16 | 1;
         let key_hash = "bb".into();
         let member = Member { raft_id, key_hash, voter: false, joining: false, since: 1 };
         state.members.insert(node, member);
@@ -85,7 +86,8 @@ mod tests {
     #[test]
     fn the_level_rises_when_the_last_member_supports_it_and_never_falls() {
         let (mut state, other) = with_member(12);
-        let (own, before) = (state.members[&11].raft_id, state.feature_level);
+        let own = state.members[&11].raft_id;
+        let before = state.feature_level;
         let next = before + 1;
         let supports =
             |raft_id, level| Body::Member(AutomaticMemberStatusChange::Supports { raft_id, level });

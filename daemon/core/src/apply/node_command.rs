@@ -53,7 +53,8 @@ impl State {
         if let Some(result) = self.check_command_intent(intent) {
             return result;
         }
-        let (clock, epoch) = (self.clock_us, entry.term);
+        let clock = self.clock_us;
+        let epoch = entry.term;
         let is_member = self.members.contains_key(&intent.node);
         let job = self.running_job_mut(intent.job).expect("the intent was admitted");
         if job.stage == Stage::Scheduled {

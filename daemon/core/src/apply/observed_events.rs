@@ -36,12 +36,14 @@ impl State {
         batch: &AuditObservationBatch,
         row: &AuditObservationRow,
     ) {
-        let (by, after) = (batch.node, Some(row.after));
+        let by = batch.node;
+        let after = Some(row.after);
         let ahead_us = batch.sent.0.saturating_sub(entry.header.wall.0);
         let clock_offset_us = Some(ahead_us).filter(|us| us.saturating_abs() > CLOCK_SLACK_US);
         match &row.fact {
             AuditObservation::Access(fact) => {
-                let (by, log) = (Some(by), Some(entry.index));
+                let by = Some(by);
+                let log = Some(entry.index);
                 self.archive_record(
                     entry,
                     &AuditRecord { after, by, clock_offset_us, log, ..fact.clone() },

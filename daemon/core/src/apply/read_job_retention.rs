@@ -127,7 +127,8 @@ mod tests {
     }
 
     fn read(state: &State) -> Body {
-        let (name, kind) = ("node_list".into(), Kind::Read);
+        let name = "node_list".into();
+        let kind = Kind::Read;
         let submission = JobSubmission { name, kind, ..fixture::config_set_submission(state) };
         let plan = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
         let plan = JobPlan { error: None, ..plan };
@@ -208,7 +209,8 @@ mod tests {
 
     #[test]
     fn all_nodes_have_the_same_marks_and_a_snapshot_keeps_them() {
-        let (mut one, mut two) = (state(), state());
+        let mut one = state();
+        let mut two = state();
         apply_reads(&mut one, 700, SECOND);
         apply_reads(&mut two, 300, SECOND);
         two = state_snapshot::decode(&state_snapshot::encode(&two)).unwrap();

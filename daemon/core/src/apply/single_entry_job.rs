@@ -104,7 +104,8 @@ impl State {
         let sequence = self.last_job;
         if let Some(key) = &submission.request_key {
             let id = format_job_id(submission.master, sequence);
-            let (clock, wall) = (self.clock_us, self.wall);
+            let clock = self.clock_us;
+            let wall = self.wall;
             self.requests.insert(&submission.user, key, id, clock, wall);
         }
         Job::from_submission(submission, sequence, self.clock_us)

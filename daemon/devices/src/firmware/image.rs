@@ -168,7 +168,8 @@ impl FirmwareImageMetadata {
 
     /// Whether a version string that a device reports matches this image.
     pub fn matches_version(&self, text: &str) -> bool {
-        let (version, text) = (self.version.trim(), text.trim());
+        let version = self.version.trim();
+        let text = text.trim();
         if self.compare == FirmwareVersionCompareMode::Number
             && let Some((own, theirs)) =
                 FirmwareVersionSortKey::parse(version).zip(FirmwareVersionSortKey::parse(text))

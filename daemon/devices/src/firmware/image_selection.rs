@@ -112,7 +112,8 @@ impl<'a> ImageSelector<'a> {
         (name, image): NamedImage<'_>,
         request: &FirmwareSelectionOptions,
     ) -> Option<(ImageExclusionRule, String)> {
-        let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
+        let to = request.to.as_deref();
+        let tag = request.tag.as_deref().unwrap_or(DEFAULT_TAG);
         let is_named = to == Some(name);
         let counts = |rule: &FirmwareMismatchReason| {
             !(is_named && request.any_device) || *rule == FirmwareMismatchReason::Target
@@ -158,7 +159,8 @@ impl<'a> ImageSelector<'a> {
             return Err("nothing is installed there".to_owned());
         }
         let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
-        let (mut fitting, mut objections) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut objections = Vec::new();
         for one in self.images.iter().filter(|(name, _)| named.is_none_or(|to| to == *name)) {
             match self.exclusion_reason(one, request) {
                 None => fitting.push(one),

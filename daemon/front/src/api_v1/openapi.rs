@@ -71,7 +71,8 @@ fn operation_object(route: &Route, success: &str) -> Value {
 }
 
 fn response_schema(source: ApiRouteAction) -> Value {
-    let (text, count) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let count = json!({"type": "integer"});
     let object = |key: &str, all| json!({"type": "object", "required": [key], "properties": all});
     let rows = |key, all| json!({"type": "array", "items": object(key, all)});
     match source {

@@ -28,8 +28,8 @@ pub(super) async fn start_job_from_post(
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiRefusal> {
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
-    let (rule, task) =
-        (query.last_value("rule"), query.last_value("task_name").unwrap_or("reboot"));
+    let rule = query.last_value("rule");
+    let task = query.last_value("task_name").unwrap_or("reboot");
     // Accept only a plain device name, so that a script that interpolates a name into the URL
     // cannot accidentally select a group of devices.
     let is_name =

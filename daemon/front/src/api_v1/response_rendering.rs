@@ -143,7 +143,8 @@ fn html_table(columns: &[&str], rows: &[&Value], query: &ParsedApiQueryString) -
 fn advice_html(row: &Value) -> String {
     let [device, rule, text, because] =
         ["device", "advice.rule", "advice", "advice.because"].map(|key| rows::cell(&row[key]));
-    let (text, reason) = (escape_html(&text), escape_html(&format!("{rule}: {because}")));
+    let text = escape_html(&text);
+    let reason = escape_html(&format!("{rule}: {because}"));
     if row["advice.call"].is_null() {
         return format!("{text} <small>{reason}</small>");
     }

@@ -52,7 +52,8 @@ struct TestAcceptor {
 
 impl PeerAcceptor for TestAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
-        let (config, entered) = (Arc::clone(&self.config), self.entered.clone());
+        let config = Arc::clone(&self.config);
+        let entered = self.entered.clone();
         tokio::spawn(async move {
             let stream = hello.into_stream(config).await.unwrap();
             entered.send(stream).await.unwrap();

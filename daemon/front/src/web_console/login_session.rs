@@ -122,8 +122,8 @@ async fn end_session(
     token: Zeroizing<String>,
     key: Zeroizing<String>,
 ) -> HttpResponse {
-    let (service, params) =
-        (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
+    let service = connection.shared.service.as_ref();
+    let params = Params::Positional(vec![token.as_str().into()]);
     let caller =
         match authenticate(connection, parts, RequestCredentials::Session { token, key }).await {
             Ok(caller) => caller,

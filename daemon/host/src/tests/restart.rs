@@ -8,7 +8,8 @@ use std::{io::Write, os::fd::AsRawFd};
 #[test]
 fn a_command_outlives_the_daemon_and_runs_once() {
     let data = HostTestDir::new();
-    let (marker, gate) = (data.folder.join("mark"), data.folder.join("gate"));
+    let marker = data.folder.join("mark");
+    let gate = data.folder.join("gate");
     let script = format!(
         "echo ran >> {}; while [ ! -e {} ]; do sleep 0.01; done; echo done",
         marker.display(),
@@ -165,7 +166,8 @@ async fn a_shim_with_another_boot_id_or_start_time_counts_as_dead() {
         dir.create().unwrap();
         let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         let nonce = "n".to_owned();
-        let (epoch, digest) = (7, "d".to_owned());
+        let epoch = 7;
+        let digest = "d".to_owned();
         journal
             .append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
             .unwrap();

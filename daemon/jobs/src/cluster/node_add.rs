@@ -113,8 +113,8 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     if state.members.values().any(|member| member.key_hash == key_hash) {
         return Err(JobError::failed("another node has this key; a node makes its own"));
     }
-    let (name, address) =
-        (run.str_param("name").unwrap_or(""), run.str_param("address").unwrap_or(""));
+    let name = run.str_param("name").unwrap_or("");
+    let address = run.str_param("address").unwrap_or("");
     membership_checks::check_node_field_unique(&entries, node, "name", name)?;
     membership_checks::check_node_field_unique(&entries, node, "address", address)?;
     let role = choose_role(&run, token, &entries)?;
@@ -130,7 +130,8 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
             "added": run.clock().now(),
         }),
     )?;
-    let (id, key_hash) = (token_id.to_owned(), key_hash.to_owned());
+    let id = token_id.to_owned();
+    let key_hash = key_hash.to_owned();
     run.add_state_write(PlannedStateWrite::JoinTokenUsed { id, key_hash: key_hash.clone() });
     let raft_id = state.next_raft_id(node);
     run.change_member(MemberChange::Add { node, raft_id, key_hash });

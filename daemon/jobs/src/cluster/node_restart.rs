@@ -66,8 +66,8 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
                 // because `Declined` tells callers that nothing was done.
                 let outcome =
                     Some(error.outcome()).filter(|end| done == 0 || *end != Outcome::Declined);
-                let (outcome, text) =
-                    (outcome.unwrap_or(Outcome::Failed), format!("node {node}: {error}"));
+                let outcome = outcome.unwrap_or(Outcome::Failed);
+                let text = format!("node {node}: {error}");
                 return Err(JobError::Partly { outcome, text, output });
             }
         }
@@ -77,7 +77,8 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 
 /// The nodes in restart order, each with the id of its current daemon instance.
 async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
-    let (mut nodes, mut runs) = (node_selector::nodes_from_param(run, "nodes")?, Vec::new());
+    let mut nodes = node_selector::nodes_from_param(run, "nodes")?;
+    let mut runs = Vec::new();
     nodes.sort_by_key(|node| *node == run.master_node_id());
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
@@ -95,7 +96,8 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 /// Waits briefly until the other voters form an online majority, and declines otherwise. The check
 /// is skipped for one or two voters, which cannot restart without an outage.
 async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobError> {
-    let (world, since_us) = (run.world(), run.clock().cluster_time_us());
+    let world = run.world();
+    let since_us = run.clock().cluster_time_us();
     for _ in 0..CONTACT_POLLS {
         let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
         let is_available = |other: &&u32| {
@@ -115,7 +117,8 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
 /// Restarts one node's daemon and returns the version that runs afterwards. A stopping master
 /// transfers leadership by itself.
 async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
-    let (world, term) = (run.world(), run.raft_term());
+    let world = run.world();
+    let term = run.raft_term();
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
             Ok(world.clock().cluster_time_us())

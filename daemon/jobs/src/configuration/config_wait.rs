@@ -52,7 +52,8 @@ async fn config_wait(run: Run) -> Result<Value, JobError> {
     let nodes_where = |end: bool| -> Vec<u32> {
         nodes.iter().zip(&ends).filter(|(_, e)| **e == end).map(|(node, _)| *node).collect()
     };
-    let (published, pending) = (nodes_where(true), nodes_where(false));
+    let published = nodes_where(true);
+    let pending = nodes_where(false);
     let output = json!({"published": published, "pending": pending});
     if pending.is_empty() {
         return Ok(output);

@@ -108,7 +108,8 @@ pub(crate) fn user_after_rollback(
         entry.insert("login_enabled".to_owned(), json!(false));
     }
     let keys = |entry: &Value| entry["authorized_keys"].as_array().cloned().unwrap_or_default();
-    let (old, current) = (keys(then), keys(now));
+    let old = keys(then);
+    let current = keys(now);
     let kept: Vec<Value> = old.iter().filter(|key| current.contains(key)).cloned().collect();
     if kept.len() < old.len() {
         left_out.push(format!("{at}/authorized_keys: keys that were taken out stay out"));

@@ -114,7 +114,8 @@ fn restore_users(
             _ => Map::new(),
         }
     };
-    let (then, now) = (named(then), named(now));
+    let then = named(then);
+    let now = named(now);
     for name in now.keys().filter(|name| !then.contains_key(*name)) {
         run.remove_config(&path(&["users", name]))?;
         run.add_state_write(PlannedStateWrite::CredentialRemove { user: name.clone() });

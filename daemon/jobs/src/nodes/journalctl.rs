@@ -164,7 +164,10 @@ mod tests {
     #[test]
     fn parsed_lines_are_complete_and_chronological() {
         let one = |text: &str| format!("2026-12-22T10:00:00+0000 n11 web[1]: {text}");
-        let (a, b, c, d) = (one("a"), one("b"), one("c"), one("d"));
+        let a = one("a");
+        let b = one("b");
+        let c = one("c");
+        let d = one("d");
         let more = "                       more of c";
         let newest_first = format!("{d}\n{c}\n{more}\n-- Boot 1 --\n{b}\n{a}\n");
         assert_eq!(parse_journal_output(&newest_first), Some(vec![&*a, &b, &c, more, &d]));

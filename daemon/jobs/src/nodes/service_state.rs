@@ -32,7 +32,8 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
     let nodes = node_selector::select_active_nodes(&run, "nodes")?;
     let service = run.str_param("service").and_then(systemctl::parse_unit_name).unwrap_or_default();
     let each = |node: u32| {
-        let (run, service) = (run.clone(), service.clone());
+        let run = run.clone();
+        let service = service.clone();
         Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
     run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await

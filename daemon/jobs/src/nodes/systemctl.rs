@@ -135,7 +135,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
     let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
     check_nodes_locked(&run, &service, &nodes)?;
     let each = |node: u32| {
-        let (run, service) = (run.clone(), service.clone());
+        let run = run.clone();
+        let service = service.clone();
         Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
     run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await

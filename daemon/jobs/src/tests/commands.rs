@@ -395,7 +395,8 @@ fn journalctl_arguments_are_validated() {
         params[key] = value;
         assert_eq!(cluster.admission_error("log_collect", params).field.as_deref(), Some(key));
     }
-    let (late, early) = ("2026-11-20 05:00:00", "2026-11-20T04:00:00Z");
+    let late = "2026-11-20 05:00:00";
+    let early = "2026-11-20T04:00:00Z";
     let turned = json!({"services": "web", "start_time": late, "stop_time": early});
     let refused = cluster.admission_error("log_collect", turned);
     assert_eq!(refused.field.as_deref(), Some("stop_time"));

@@ -135,8 +135,8 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
         *cluster.world.newest.lock().unwrap() = cluster.state.clone().into();
         *cluster.world.findings.lock().unwrap() = readings.split(' ').map(power_report).collect();
         (1..=5).for_each(|nth| cluster.world.script(&format!("power-{nth}"), request.clone()));
-        let (job, off) =
-            (crate::find_job("device_power").unwrap(), json!({"devices": "d1", "to": "off"}));
+        let job = crate::find_job("device_power").unwrap();
+        let off = json!({"devices": "d1", "to": "off"});
         let run = || {
             (cluster.plan("root", job, off.clone(), false).outcome, cluster.world.take_requests())
         };

@@ -122,7 +122,8 @@ fn the_last_administrator_cannot_be_removed() {
                 let prepare = |cluster: &Cluster, (job, params): &(&str, serde_json::Value)| {
                     cluster.prepare("root", find_job(job).unwrap(), params.clone()).unwrap()
                 };
-                let (one, two) = (prepare(&cluster, &first), prepare(&cluster, &second));
+                let one = prepare(&cluster, &first);
+                let two = prepare(&cluster, &second);
                 let (one, two) = if swapped { (two, one) } else { (one, two) };
                 assert_eq!(cluster.apply(one).unwrap().outcome, Well);
                 cluster

@@ -150,8 +150,8 @@ impl KeyPinnedBmcConnection {
         if let Some(tag) = if_match {
             request = request.header(IF_MATCH, tag);
         }
-        let (request, mut sender) =
-            (request.body(body).map_err(http_failure)?, self.reuse_or_connect_sender().await?);
+        let request = request.body(body).map_err(http_failure)?;
+        let mut sender = self.reuse_or_connect_sender().await?;
         let exchange = async {
             let (head, body) =
                 sender.send_request(request).await.map_err(http_failure)?.into_parts();
@@ -212,8 +212,10 @@ impl Drop for RedfishClient<'_> {
     fn drop(&mut self) {
         let link = &mut self.link;
         if link.session.is_some() {
-            let (bmc, key) = (link.bmc.clone(), link.key.clone());
-            let (login, session) = (link.login.take(), link.session.take());
+            let bmc = link.bmc.clone();
+            let key = link.key.clone();
+            let login = link.login.take();
+            let session = link.session.take();
             let mut link = KeyPinnedBmcConnection { bmc, key, login, session, open: None, ..*link };
             tokio::spawn(async move { link.log_out().await });
         }

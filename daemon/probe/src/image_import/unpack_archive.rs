@@ -66,7 +66,8 @@ fn spool_entry(
 }
 
 fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<UnpackedFirmwareFiles> {
-    let (mut archive, mut entries) = (zip::ZipArchive::new(reader)?, UnpackedFirmwareFiles::new());
+    let mut archive = zip::ZipArchive::new(reader)?;
+    let mut entries = UnpackedFirmwareFiles::new();
     for at in 0..archive.len() {
         let mut entry = archive.by_index(at)?;
         let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
@@ -99,8 +100,8 @@ fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<UnpackedFirmwareFiles> 
     let mut entries = UnpackedFirmwareFiles::new();
     loop {
         let mut reader = cpio::NewcReader::new(archive)?;
-        let (name, kind) =
-            (reader.entry().name().to_owned(), FileType::from_raw_mode(reader.entry().mode()));
+        let name = reader.entry().name().to_owned();
+        let kind = FileType::from_raw_mode(reader.entry().mode());
         if reader.entry().is_trailer() {
             // Read to the end, so that the trailing checksum of the compressed stream is verified.
             return io::copy(&mut reader.finish()?.take(1 << 20), &mut io::sink()).and(Ok(entries));

@@ -92,10 +92,8 @@ async fn list_hosts(
 ) -> Result<Vec<(String, VcenterHost)>, DeviceCheckFailure> {
     let root =
         object_reference_xml("container", ("Folder", &session.service_object_id("rootFolder")));
-    let (manager, wanted) = (
-        session.service_object_id("viewManager"),
-        format!("{root}<type>{HOST}</type><recursive>true</recursive>"),
-    );
+    let manager = session.service_object_id("viewManager");
+    let wanted = format!("{root}<type>{HOST}</type><recursive>true</recursive>");
     let view =
         session.call_method("CreateContainerView", ("ViewManager", &manager), &wanted).await?;
     let view = SoapXmlFragment(&view).find_first("returnval").sanitized_text();

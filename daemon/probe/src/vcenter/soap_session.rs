@@ -28,7 +28,8 @@ pub struct SoapXmlFragment<'a>(pub &'a str);
 impl<'a> SoapXmlFragment<'a> {
     /// The content of each outermost element of this name.
     pub fn find_all(self, name: &str) -> Vec<SoapXmlFragment<'a>> {
-        let (mut reader, mut found) = (quick_xml::Reader::from_str(self.0), Vec::new());
+        let mut reader = quick_xml::Reader::from_str(self.0);
+        let mut found = Vec::new();
         loop {
             match reader.read_event() {
                 Ok(Event::Start(start)) if start.local_name().as_ref() == name => {
@@ -101,13 +102,15 @@ impl VcenterSession {
         let (sender, connection) =
             http1::handshake(TokioIo::new(peer.stream)).await.map_err(connection_failure)?;
         tokio::spawn(connection);
-        let (host, content) = (endpoint.address.to_string(), String::new());
+        let host = endpoint.address.to_string();
+        let content = String::new();
         let mut session =
             VcenterSession { sender, host, cookie: None, service_content: content, key: peer.key };
         let instance = ("ServiceInstance", "ServiceInstance");
         session.service_content =
             session.call_method("RetrieveServiceContent", instance, "").await?;
-        let (user, password) = (escape(&login.user), escape(&login.secret));
+        let user = escape(&login.user);
+        let password = escape(&login.secret);
         let pair = format!("<userName>{user}</userName><password>{password}</password>");
         let manager = session.service_object_id("sessionManager");
         match session.call_method("Login", ("SessionManager", &manager), &pair).await {

@@ -559,7 +559,8 @@ impl Disk for MemDisk {
             return Err(DiskError::NotFound { path: from.to_owned() });
         };
         machine.names.insert(to.to_owned(), inode);
-        let (from, to) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let to = to.to_owned();
         machine.unsynced_names.push(DirEntryChange::Move { from, to, inode });
         Ok(())
     }

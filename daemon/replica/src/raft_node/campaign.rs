@@ -121,7 +121,8 @@ mod tests {
         let mut bus = RaftTestNetwork::new(&[1, 2]);
         let leader = bus.tick_until_elected();
         bus.outputs.clear();
-        let (change, context) = (RaftMemberChange::Remove(3 - leader), Bytes::from_static(b"why"));
+        let change = RaftMemberChange::Remove(3 - leader);
+        let context = Bytes::from_static(b"why");
         bus.send_input(leader, RaftNodeInput::ProposeConf { ticket: 9, change, context });
         let outputs = bus.outputs_of(leader);
         let is_change = |one: &RaftLogEntry| one.kind == EntryKind::Conf;

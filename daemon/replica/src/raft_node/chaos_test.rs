@@ -102,7 +102,8 @@ impl ChaosCluster {
             bootstrap(disk.clone(), log_settings(), seed, meta, &[]).unwrap();
             members.insert(id, recover_member(id, disk, &mut rng));
         }
-        let (in_transit, cut) = (Vec::new(), BTreeSet::new());
+        let in_transit = Vec::new();
+        let cut = BTreeSet::new();
         ChaosCluster {
             rng,
             members,
@@ -328,7 +329,10 @@ impl ChaosCluster {
 
 #[test]
 fn three_nodes_agree_whatever_happens_to_disks_and_network() {
-    let (mut acknowledged, mut reads, mut installs, mut terms) = (0, 0, 0, 0);
+    let mut acknowledged = 0;
+    let mut reads = 0;
+    let mut installs = 0;
+    let mut terms = 0;
     for seed in 0..24 {
         let mut world = ChaosCluster::new(seed);
         for _ in 0..8000 {

@@ -83,7 +83,8 @@ pub enum NodeCertRenewalError {
 /// Renews this node's certificate whenever it is due, and warns about any certificate that expires
 /// soon.
 pub async fn run_renewal_loop(engine: Arc<Engine>) {
-    let (mut polls, mut failures) = (0_u32, 0_u32);
+    let mut polls = 0_u32;
+    let mut failures = 0_u32;
     loop {
         let pause = match renew_if_due(&engine).await {
             Ok(()) => {
@@ -238,7 +239,8 @@ pub fn issue_member_certificate(
         .extend(crate::local::settings::split_host_port(&address).map(|(host, _)| host.to_owned()));
     let key = engine.keys.ca_private_key().ok_or(NodeCertRenewalError::NoAuthority)?;
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let (ca, now) = (ca.map_err(NodeCertRenewalError::Certificate)?, wall_now());
+    let ca = ca.map_err(NodeCertRenewalError::Certificate)?;
+    let now = wall_now();
     check_ca_not_before(&parse_first_certificate(&ca, "authority's")?, now)?;
     let authority =
         CertificateAuthority::new(&ca, key).map_err(NodeCertRenewalError::Certificate)?;

@@ -236,7 +236,8 @@ pub fn validate_certificate(
 ) -> Result<CheckedCertificate, JobError> {
     let key = Secret::new(offer.key.clone());
     let now = crate::local::wall_clock::wall_now();
-    let (names, force) = (&offer.names, offer.force);
+    let names = &offer.names;
+    let force = offer.force;
     let refused = |error: CertError| {
         let text = format!("`{}`: {}", error.faulty_parameter(), report::chain(&error));
         JobError::Failed(match error {
@@ -404,7 +405,8 @@ mod tests {
     #[test]
     fn a_node_without_the_key_of_the_certificate_shows_its_own() {
         let folder = ScratchFolder::new();
-        let (data, keys) = (folder.path(), NodeKeys::create(folder.path()).unwrap());
+        let data = folder.path();
+        let keys = NodeKeys::create(folder.path()).unwrap();
         for name in [ca::CA_CERTIFICATE, ca::NODE_CERTIFICATE] {
             ca::write_certificate(data, name, name).unwrap();
         }

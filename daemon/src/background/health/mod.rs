@@ -117,7 +117,8 @@ pub fn health_report(engine: &Engine) -> Value {
 
 /// This node's problems, except a missing master and wrong clocks.
 pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
-    let (state, mut problems) = (engine.applied.state(), local_problems(engine));
+    let state = engine.applied.state();
+    let mut problems = local_problems(engine);
     let mut add = |key, text| problems.push(NodeHealthProblem { key, text, is_cluster_wide: true });
     if engine.is_master() {
         let silent = offline_members_problem(&state, |raft_id| engine.cluster.is_online(raft_id));
@@ -241,7 +242,8 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
 fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
     let waited = held_back.wait_time().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
-    let (entries, seconds) = (held_back.blocked_entries(), waited.as_secs());
+    let entries = held_back.blocked_entries();
+    let seconds = waited.as_secs();
     Some(format!(
         "the log keeps {entries} entries, for {seconds} s already: no majority of voters has their \
          records in its history"

@@ -138,7 +138,9 @@ pub async fn collect_archive(
         }
     }
     let path = engine.data.join(FOLDER).join(format!("debug-{job}.tar.zst"));
-    let (shared, at, created_at) = (engine.clone(), path.clone(), engine.proposer.wall_now());
+    let shared = engine.clone();
+    let at = path.clone();
+    let created_at = engine.proposer.wall_now();
     let written = tokio::task::spawn_blocking(move || {
         let records = records_in_period(&shared.history, from, to);
         write_archive(&at, &bundles, &records, created_at)
@@ -335,7 +337,8 @@ mod tests {
     fn large_records_and_long_jobs_in_the_period_are_included() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, sample_job_record};
         use tiebeamd_store::history::{HistoryOptions, RunningHistory};
-        let (data, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+        let data = ScratchFolder::new();
+        let mut maker = RecordGenerator::new();
         let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(data.path(), None))
             .expect("a history");
         for index in 1..=60 {

@@ -184,7 +184,9 @@ where
         Ok(sent) => sent,
         Err(error) => return on_member_failure(pacer, request, error.member, &error),
     };
-    let (begun, member, size) = (Instant::now(), response.member, response.bytes.len());
+    let begun = Instant::now();
+    let member = response.member;
+    let size = response.bytes.len();
     match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
         Some(BackfillBatchOutcome::Stored) => pacer.delay_after_success(size, begun.elapsed()),
         Some(BackfillBatchOutcome::Stale) => Duration::ZERO,
@@ -217,7 +219,8 @@ fn store_batch(
             return BackfillBatchOutcome::Refused(HistoryBatchRejection::Malformed(error));
         }
     };
-    let (first, last) = (batch.first_index(), batch.last_index());
+    let first = batch.first_index();
+    let last = batch.last_index();
     if last != request.to || first < request.from {
         return BackfillBatchOutcome::Refused(HistoryBatchRejection::WrongRange(first, last));
     }
@@ -244,7 +247,8 @@ fn on_member_failure(
 ) -> Duration {
     let (pause, should_log) = pacer.on_failure(member);
     if should_log {
-        let (from, to) = (request.from, request.to);
+        let from = request.from;
+        let to = request.to;
         let why = chain(error);
         tracing::warn!(
             member,
@@ -332,9 +336,12 @@ mod tests {
         forged.extend(forger.next_jobs(1_499));
         let liar = filled(&folders[1], &forged);
         let thread = spawn(&folders[2], Head { index: 1_500, hash });
-        let (asked, stop) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+        let asked = Arc::new(Mutex::new(Vec::new()));
+        let stop = CancellationToken::new();
         let fetch = {
-            let (asked, sound, liar) = (asked.clone(), sound.history.clone(), liar.history.clone());
+            let asked = asked.clone();
+            let sound = sound.history.clone();
+            let liar = liar.history.clone();
             move |ask: BackfillRequest| -> BoxFuture<'static, _> {
                 asked.lock().unwrap().push(ask);
                 let sent = mock_response(ask.turn % 4, &sound, &liar, ask);

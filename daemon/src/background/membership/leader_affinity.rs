@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn only_a_continuously_ready_voter_gets_leadership() {
-        let (begin, second) = (Instant::now(), Duration::from_secs(1));
+        let begin = Instant::now();
+        let second = Duration::from_secs(1);
         let mut ready = PreferredLeaderTracker::default();
         let mut update = |at: u32, nodes: &[u64]| {
             ready.track_and_pick_stable(nodes, begin + second * at, 10 * second)

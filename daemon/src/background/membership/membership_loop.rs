@@ -47,7 +47,8 @@ const QUIET_AFTER: Duration = Duration::from_millis(100);
 /// Builds this node's current report for the master.
 pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
     let state = engine.applied.state();
-    let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
+    let floor = state.chain.floor_index.max(1);
+    let metrics = engine.history_thread.metrics();
     let history_from = engine.history.contiguous_start_at_or_above(floor);
     let log_stalls = engine.metrics.log_stalls.active_for().is_some();
     MemberProgressReport {
@@ -184,7 +185,8 @@ struct MembershipReconciler {
 /// Runs the membership loop until the node stops.
 pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMessage>) {
     let mut changes = engine.applied.watch_cluster_changes();
-    let (mut role, mut published) = (engine.role.clone(), engine.published.subscribe());
+    let mut role = engine.role.clone();
+    let mut published = engine.published.subscribe();
     let mut reconciler = MembershipReconciler {
         // Start empty, so that the first pass refreshes the peer connections.
         members: Vec::new(),
@@ -326,7 +328,8 @@ impl LeaderEligibility {
         state: &State,
         raft: &Sender<RaftThreadMessage>,
     ) {
-        let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
+        let timeout = engine.cluster.election_timeout();
+        let own = engine.identity.node_id;
         if engine.role.borrow().leader.is_some() {
             self.master_seen_at = Instant::now();
         }

@@ -236,10 +236,11 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_no_member_has_is_abandoned() {
-        let (begin, timeout) = (Instant::now(), Duration::from_secs(1));
+        let begin = Instant::now();
+        let timeout = Duration::from_secs(1);
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let (position, mut stall) =
-            (LogPosition { index: 7, term: 1 }, SnapshotDownloadStall::default());
+        let position = LogPosition { index: 7, term: 1 };
+        let mut stall = SnapshotDownloadStall::default();
         assert!(
             !stall.record_failure(position, at(5), timeout)
                 && !stall.record_failure(position, at(25), timeout)
@@ -269,7 +270,8 @@ mod tests {
     fn a_snapshot_of_a_later_version_is_not_fetched_again_and_again() {
         use tiebeam_core::state_snapshot::{SnapshotError, decode};
         assert!(SnapshotInstallError::State(SnapshotError::Level(99)).needs_newer_version());
-        let (path, found) = (String::new(), 99);
+        let path = String::new();
+        let found = 99;
         assert!(
             SnapshotInstallError::Damaged(snapshot::SnapshotError::Format { path, found })
                 .needs_newer_version()

@@ -50,7 +50,8 @@ impl NotificationDestination {
                 .and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
             bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
         });
-        let (to, key) = (decrypt("to").ok_or(lost)?, key.transpose()?);
+        let to = decrypt("to").ok_or(lost)?;
+        let key = key.transpose()?;
         let client = http_client::client_builder(&to, feed.authority.as_deref())?
             .redirect(reqwest::redirect::Policy::none());
         let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
@@ -95,7 +96,8 @@ impl NotificationDestination {
         FeedNotification { id, .. }: &FeedNotification,
         body: Value,
     ) -> Result<(), String> {
-        let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
+        let body = body.to_string();
+        let now_s = wall_now().0 / 1_000_000;
         let mut request =
             self.client.post(self.to.as_str()).header("content-type", "application/json");
         request = request.header("webhook-id", id).header("webhook-timestamp", now_s);

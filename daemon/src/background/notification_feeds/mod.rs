@@ -81,7 +81,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
 }
 
 async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
-    let (mut receiver, mut failing) = (None, None);
+    let mut receiver = None;
+    let mut failing = None;
     loop {
         let before = sent.load(Relaxed);
         let result = deliver_next_records(&engine, &name, &mut receiver, &sent).await;
@@ -112,7 +113,8 @@ async fn deliver_next_records(
     receiver: &mut Option<NotificationDestination>,
     sent: &AtomicU64,
 ) -> Result<(), String> {
-    let (from, history) = (sent.load(Relaxed) + 1, engine.history.clone());
+    let from = sent.load(Relaxed) + 1;
+    let history = engine.history.clone();
     let to = history.newest_index().min(from + PAGE);
     if to < from {
         return Ok(());

@@ -38,8 +38,8 @@ impl FeedNotification {
             engine.settings.load().advertised_address()
         ));
         data["cluster"] = json!(cluster);
-        let (timestamp, title) =
-            (json!(engine.proposer.wall_now()), sanitize_line(&format!("{cluster}: {title}")));
+        let timestamp = json!(engine.proposer.wall_now());
+        let title = sanitize_line(&format!("{cluster}: {title}"));
         FeedNotification { id, kind: kind.to_owned(), timestamp, data, title }
     }
 

@@ -70,7 +70,8 @@ impl BlobRepairSchedule {
 
 /// Repairs and garbage-collects this node's blobs until the node stops.
 pub async fn run_blob_repair(engine: Arc<Engine>) {
-    let (mut last_members, mut reviewed) = (None, Instant::now());
+    let mut last_members = None;
+    let mut reviewed = Instant::now();
     let mut retries = BlobRepairSchedule::default();
     loop {
         tokio::select! {
@@ -286,7 +287,8 @@ mod tests {
 
     #[test]
     fn a_rejected_blob_is_retried_with_backoff() {
-        let (mut tries, mut now) = (BlobRepairSchedule::default(), Instant::now());
+        let mut tries = BlobRepairSchedule::default();
+        let mut now = Instant::now();
         assert!(tries.is_due("a", now) && !tries.has_due_repair(now));
         let mut pauses = Vec::new();
         for _ in 0..10 {

@@ -135,7 +135,8 @@ pub(super) async fn place_replicas<F: Future<Output = bool>>(
     let ask = &ask;
     let mut next = members.iter().map(|member| async move { (*member, ask(*member).await) });
     let mut pending: FuturesUnordered<_> = next.by_ref().take(wanted).collect();
-    let (mut holders, mut in_time) = (Vec::new(), true);
+    let mut holders = Vec::new();
+    let mut in_time = true;
     while holders.len() < wanted && !pending.is_empty() {
         tokio::select! {
             biased;
@@ -164,7 +165,8 @@ pub(super) async fn request_replica(
     let limit = until.saturating_duration_since(Instant::now());
     let result = send_store_request(&engine.cluster, member, digest, refs, limit).await;
     if let Err(error) = &result {
-        let (node, why) = (RaftId(member).node(), report::chain(error));
+        let node = RaftId(member).node();
+        let why = report::chain(error);
         tracing::warn!(digest, node, why, "a node did not store a copy");
     }
     result.is_ok()
@@ -206,7 +208,8 @@ pub async fn fetch_blob(
     if blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)?.is_some() {
         return Ok(());
     }
-    let (engine, digest) = (engine.clone(), digest.to_owned());
+    let engine = engine.clone();
+    let digest = digest.to_owned();
     let fetching = tokio::spawn(async move {
         let _permit = permit;
         tokio::select! {
@@ -359,7 +362,8 @@ async fn fetch_blob_from_member(
 /// Deletes this node's copy of a blob if the copy is corrupt. A node with an intact copy later
 /// restores the deleted copy.
 pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
-    let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
+    let blobs = engine.host.blobs().clone();
+    let digest = digest.to_owned();
     let removed = tokio::task::spawn_blocking(move || blobs.remove_if_corrupt(&digest)).await;
     if let Ok(Err(error)) = removed {
         tracing::warn!(why = report::chain(&error), "an output cannot be read here");

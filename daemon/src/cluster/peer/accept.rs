@@ -73,7 +73,8 @@ impl PeerAcceptor for PeerConnectionAcceptor {
         let Some(permit) = self.admission.try_acquire_handshake(address.ip()) else {
             return log_refusal(&self.shared, address, &PeerAcceptError::Full);
         };
-        let (shared, stop) = (Arc::clone(&self.shared), self.shared.stop.clone());
+        let shared = Arc::clone(&self.shared);
+        let stop = self.shared.stop.clone();
         self.shared.runtime.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}

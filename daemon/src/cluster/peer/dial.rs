@@ -78,7 +78,8 @@ pub async fn connect(
     link: &PeerLink,
     purpose: ConnectionPurpose,
 ) -> Result<TlsStream<TcpStream>, DialError> {
-    let (mut first, mut denied) = (None, false);
+    let mut first = None;
+    let mut denied = false;
     for address in link.dial_addresses() {
         match connect_to_address(shared, link, purpose, &address).await {
             Ok(stream) => {

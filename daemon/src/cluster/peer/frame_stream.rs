@@ -117,7 +117,8 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut ticks = keepalive_timer();
-    let (mut silent, mut sent_frames) = (0, false);
+    let mut silent = 0;
+    let mut sent_frames = false;
     let mut batch = Vec::new();
     let mut discard = [0; 64];
     loop {
@@ -226,7 +227,8 @@ fn deliver_complete_frames(
     link: &PeerLink,
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
-    let (mut frames, mut bytes) = (0, 0);
+    let mut frames = 0;
+    let mut bytes = 0;
     let mut wanted = READ_BYTES_MIN;
     while let Some((length, kind)) = decode_header(buffer) {
         if length > FRAME_BYTES_MAX {

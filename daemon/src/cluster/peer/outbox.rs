@@ -213,7 +213,8 @@ mod tests {
         outbox.open();
         let writer = std::sync::Arc::clone(&outbox);
         let reading = tokio::spawn(async move {
-            let (mut all, mut batch) = (Vec::new(), Vec::new());
+            let mut all = Vec::new();
+            let mut batch = Vec::new();
             while all.len() < 1_000 {
                 let taken = writer.wait_and_take_frames(&mut batch).await;
                 writer.release_capacity(taken);

@@ -175,7 +175,8 @@ impl ClusterKeys {
     /// The number of an earlier key that `open` needed and that is still missing, or 0 if there is
     /// none.
     pub fn missing_key_number(&self) -> u32 {
-        let (missed, ring) = (self.1.load(Relaxed), self.0.load());
+        let missed = self.1.load(Relaxed);
+        let ring = self.0.load();
         if missed < ring.newest && !ring.keys.contains_key(&missed) { missed } else { 0 }
     }
 

@@ -173,7 +173,8 @@ fn parse_override_value(kind: NodeSettingSyntax, text: &str) -> Result<Value, &'
 fn read_settings_file(path: &Path, mut file: File) -> Result<String, SettingsError> {
     let failed = |source| SettingsError::Read { path: path.to_owned(), source };
     let metadata = file.metadata().map_err(failed)?;
-    let (uid, mode) = (metadata.uid(), metadata.mode() & 0o7777);
+    let uid = metadata.uid();
+    let mode = metadata.mode() & 0o7777;
     let ours = uid == 0 || uid == rustix::process::geteuid().as_raw();
     if !ours || mode & 0o022 != 0 {
         return Err(SettingsError::WritableByOthers { path: path.to_owned(), uid, mode });

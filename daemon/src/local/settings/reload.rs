@@ -24,7 +24,8 @@ pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> ReloadOutcome 
     let old_json = serde_json::to_value(old).unwrap_or_default();
     let mut json = serde_json::to_value(new).unwrap_or_default();
     for key in KEYS {
-        let (pointer, before) = (key.json_pointer(), old_json.pointer(&key.json_pointer()));
+        let pointer = key.json_pointer();
+        let before = old_json.pointer(&key.json_pointer());
         let (Some(before), Some(now)) = (before, json.pointer_mut(&pointer)) else { continue };
         if before == now {
             continue;

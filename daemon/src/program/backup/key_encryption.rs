@@ -93,7 +93,8 @@ pub fn encrypt_keys(
     let salt = BASE64.encode(random_bytes::<32>().map_err(BackupKeyEncryptionError::Key)?);
     let mut sealed =
         EncryptedBackupKeys { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
-    let (cluster, ca_key) = (cluster.to_text(), ca_key.map(|key| key.expose().as_str()));
+    let cluster = cluster.to_text();
+    let ca_key = ca_key.map(|key| key.expose().as_str());
     // Reserve space for the keys and the tag, so that no reallocation leaves a copy in memory.
     let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
     let mut bytes = Zeroizing::new(Vec::with_capacity(length));

@@ -228,7 +228,8 @@ fn verified_history_files(
     data: &Path,
     replayed: &ReplayedState,
 ) -> Result<Vec<HistoryBackupFile>, BackupError> {
-    let (folder, from) = (data.join("history"), replayed.from);
+    let folder = data.join("history");
+    let from = replayed.from;
     if from.index == 0 {
         return Ok(Vec::new());
     }

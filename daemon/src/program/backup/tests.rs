@@ -78,10 +78,12 @@ fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
 
 #[tokio::test]
 async fn a_backup_can_be_restored_on_another_node() {
-    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
+    let folder = node_with_history().await;
+    let scratch = ScratchFolder::new();
     let old = read_state(folder.path());
     let words = write_passphrase(&scratch, "words", "correct horse battery");
-    let (file, data) = (scratch.path().join("backup.tar"), scratch.path().join("data"));
+    let file = scratch.path().join("backup.tar");
+    let data = scratch.path().join("data");
     let request = BackupOptions {
         data: folder.path().to_owned(),
         to: file.clone(),
@@ -119,7 +121,8 @@ async fn a_backup_can_be_restored_on_another_node() {
 
 #[tokio::test]
 async fn a_restore_without_keys_removes_sealed_secrets() {
-    let (folder, scratch) = (init_single_node_dir().await, ScratchFolder::new());
+    let folder = init_single_node_dir().await;
+    let scratch = ScratchFolder::new();
     let data = folder.path();
     let mut state = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap().state;
     let at = ConfigPath::parse("app/password").unwrap();
@@ -151,7 +154,8 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
 
 #[tokio::test]
 async fn a_corrupt_backup_is_refused_before_anything_is_written() {
-    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
+    let folder = node_with_history().await;
+    let scratch = ScratchFolder::new();
     let file = scratch.path().join("backup.tar");
     let request =
         BackupOptions { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
@@ -206,7 +210,8 @@ async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
 
 #[tokio::test]
 async fn a_slow_backup_does_not_block_daemon_startup() {
-    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
+    let folder = node_with_history().await;
+    let scratch = ScratchFolder::new();
     let data = folder.path().to_owned();
     // Use a FIFO as a blob, so that the backup blocks until a writer opens it.
     let slow = data.join("blobs").join("cd".repeat(32));
@@ -233,7 +238,8 @@ async fn a_backup_includes_a_pending_cluster_key() {
     let data = folder.path();
     let keys = NodeKeys::load(data).unwrap();
     let next = keys.cluster.generate_next(0).unwrap();
-    let (print, secret) = (next.fingerprint(2).unwrap(), next.seal(b"secret").unwrap());
+    let print = next.fingerprint(2).unwrap();
+    let secret = next.seal(b"secret").unwrap();
     keys.store_next_key(data, next).unwrap();
     let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let state = State { shared_key, ..State::default() };

@@ -216,7 +216,8 @@ async fn send_join_request(
     let mut address = master.to_owned();
     let mut redirects = 0;
     loop {
-        let (pin, body) = (&token.pin, body.clone());
+        let pin = &token.pin;
+        let body = body.clone();
         let post = CaPinnedPostRequest {
             address: &address,
             pin,
@@ -305,7 +306,8 @@ fn verify_response(
     let chain = chain.map_err(|_| wrong("no certificate"))?;
     let own = chain.first().and_then(|one| CertSummary::from_der(one).ok());
     let own = own.ok_or_else(|| wrong("no certificate"))?;
-    let (node_id, incarnation) = (identity.node_id, identity.incarnation);
+    let node_id = identity.node_id;
+    let incarnation = identity.incarnation;
     let is_own_key = ca::public_key_hash(key).map_err(JoinError::Certificates)? == own.key_hash;
     if !is_own_key
         || own.holder(&identity.cluster_id) != (CertSubjectIdentity::Node { node_id, incarnation })
@@ -335,7 +337,8 @@ fn check_earlier_join(
     entry: &Value,
 ) -> Result<(), JoinError> {
     let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-    let (name, known) = (text("name"), text("address"));
+    let name = text("name");
+    let known = text("address");
     match node == options.node_id && name == options.name && known == address {
         true => Ok(()),
         false => Err(JoinError::AlreadyAdded { node, name, address: known }),
@@ -369,7 +372,8 @@ fn write_node_files(
     let text = settings::template::render_settings_file(settings);
     durable_file::replace_atomically(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(JoinError::Write)?;
-    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
+    let disk = FilesystemRaftDisk::new(data);
+    let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, details.meta, &details.snapshot)
         .map_err(JoinError::Replica)?;
     details.identity.write_once(data).map_err(JoinError::Identity)?;

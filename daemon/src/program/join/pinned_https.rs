@@ -221,7 +221,8 @@ mod tests {
 
     #[test]
     fn accepts_only_nodes_of_the_pinned_ca() {
-        let (pki, other) = (Pki::new(), Pki::new());
+        let pki = Pki::new();
+        let other = Pki::new();
         let chain =
             |leaf: &str, ca: &str| chain_from_pem(&format!("{leaf}{ca}"), "cert").expect("a chain");
         let own = chain(&pki.node_certificate(), &pki.ca);

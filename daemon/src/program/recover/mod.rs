@@ -257,7 +257,8 @@ fn check_history_against_log(
     for problem in &report.problems {
         eprintln!("history {}: WRONG: {}", problem.path.display(), problem.what);
     }
-    let (history, chain) = (report.to, replayed.state.chain.index);
+    let history = report.to;
+    let chain = replayed.state.chain.index;
     if history > chain {
         return Err(ClusterRecoveryError::LogLost { history, chain });
     }

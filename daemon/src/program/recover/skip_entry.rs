@@ -103,7 +103,8 @@ pub enum SkipEntryOutcome {
 /// # Errors
 /// See [`SkipRaftEntryError`].
 pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRaftEntryError> {
-    let (data, index) = (&options.data, options.index);
+    let data = &options.data;
+    let index = options.index;
     let identity = Identity::read(data).map_err(SkipRaftEntryError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(SkipRaftEntryError::Folder)?;
     let offline = OfflineRaftStorage::read(data).map_err(SkipRaftEntryError::Read)?;
@@ -176,14 +177,16 @@ fn replace_log(
     sibling: &str,
     content: &tiebeam_replica::raft_log::RecoveredLog,
 ) -> Result<(), SkipRaftEntryError> {
-    let (log, new) = (data.join(LOG_FOLDER), data.join(sibling));
+    let log = data.join(LOG_FOLDER);
+    let new = data.join(sibling);
     match std::fs::remove_dir_all(&new) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(SkipRaftEntryError::Remove(new, error));
         }
         Ok(()) | Err(_) => {}
     }
-    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
+    let disk = FilesystemRaftDisk::new(data);
+    let rng = Box::new(SystemRng);
     let written =
         recovery::write_replacement_log(disk, sibling, RaftLogSettings::default(), rng, content);
     let exchanged = written.map_err(SkipRaftEntryError::Write).and_then(|()| {

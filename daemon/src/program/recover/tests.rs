@@ -163,7 +163,8 @@ async fn recovery_without_the_ca_key_requires_a_new_ca() {
 #[tokio::test]
 async fn secrets_sealed_with_a_pending_key_survive_recovery() {
     let next = ClusterKeys::generate().unwrap().generate_next(0).unwrap();
-    let (print, secret) = (next.fingerprint(2).unwrap(), next.seal(b"secret").unwrap());
+    let print = next.fingerprint(2).unwrap();
+    let secret = next.seal(b"secret").unwrap();
     let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let folder = survivor_dir_with(|state| state.shared_key = shared_key).await;
     NodeKeys::load(folder.path()).unwrap().store_next_key(folder.path(), next).unwrap();
@@ -175,7 +176,8 @@ async fn secrets_sealed_with_a_pending_key_survive_recovery() {
 
 #[test]
 fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
-    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().next_jobs(30));
+    let folder = ScratchFolder::new();
+    let records = RecordGenerator::new().next_jobs(30);
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
     let first = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());

@@ -46,7 +46,9 @@ impl ParsedJoinToken {
     /// Parses a token. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<ParsedJoinToken> {
         let mut parts = text.trim().split('.');
-        let (prefix, id, secret) = (parts.next()?, parts.next()?, parts.next()?);
+        let prefix = parts.next()?;
+        let id = parts.next()?;
+        let secret = parts.next()?;
         let pin = parts.next()?;
         let plain = |part: &str| {
             (1..=PART_BYTES_MAX).contains(&part.len())

@@ -184,10 +184,8 @@ async fn long_poll_events(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let (user, id) = (
-        caller_name(&call),
-        (!a.value_at(0).is_object()).then(|| a.required_string(0)).transpose()?,
-    );
+    let user = caller_name(&call);
+    let id = (!a.value_at(0).is_object()).then(|| a.required_string(0)).transpose()?;
     let seconds = a.seconds_or_default(1, 30, POLL_S)?;
     let (filter, mut at) = match id {
         Some(id) => engine.subscriptions.find(user, id)?,

@@ -83,8 +83,8 @@ async fn user_login(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let ttl_s = a.optional_integer(2)?;
-    let (user, password) =
-        (a.required_string(0)?.to_owned(), Zeroizing::new(a.required_string(1)?.to_owned()));
+    let user = a.required_string(0)?.to_owned();
+    let password = Zeroizing::new(a.required_string(1)?.to_owned());
     let source = format_request_source(call.source);
     let credentials = RequestCredentials::Basic { user, password };
     let login = match engine.auth.login(credentials, &source).await {

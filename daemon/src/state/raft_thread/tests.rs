@@ -256,7 +256,8 @@ fn replication_resumes_after_a_member_installs_an_older_snapshot() {
 
 #[test]
 fn a_slow_snapshot_fetch_does_not_block_offers_to_other_members() {
-    let (mut pair, now) = (LeaderLearnerPair::new(), Instant::now());
+    let mut pair = LeaderLearnerPair::new();
+    let now = Instant::now();
     pair.thread.offered = [(1, (now, SNAPSHOT.index)), (2, (now, 7))].into();
     pair.thread.retry_snapshot_offers(now + 2 * OFFER_TIMEOUT);
     let offered: Vec<u64> = pair.thread.offered.values().map(|(_, index)| *index).collect();

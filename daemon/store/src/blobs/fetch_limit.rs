@@ -68,7 +68,8 @@ mod tests {
     async fn fetches_are_limited_per_blob_and_in_total() {
         let blobs = BlobStore::new(Path::new("nowhere"));
         let first = blobs.acquire_fetch_permit("a").await;
-        let (other, again) = (blobs.clone(), blobs.clone());
+        let other = blobs.clone();
+        let again = blobs.clone();
         let again = tokio::spawn(async move { again.acquire_fetch_permit("a").await });
         let second = blobs.acquire_fetch_permit("b").await;
         let third = tokio::spawn(async move { other.acquire_fetch_permit("c").await });

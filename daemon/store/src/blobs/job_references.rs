@@ -33,7 +33,8 @@ impl JobsReferencingBlob {
 
     /// Parses the text, and skips invalid lines.
     pub fn parse(text: &str) -> JobsReferencingBlob {
-        let (mut refs, mut seen) = (JobsReferencingBlob::default(), BTreeSet::new());
+        let mut refs = JobsReferencingBlob::default();
+        let mut seen = BTreeSet::new();
         for line in text.lines() {
             if let Some(index) = line.strip_prefix(RECORDS) {
                 refs.records = refs.records.max(index.parse().unwrap_or(0));

@@ -235,7 +235,8 @@ impl BlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<JobsReferencingBlob, BlobError> {
-        let (path, mut all) = (self.refs_path(digest)?, self.read_refs(digest)?);
+        let path = self.refs_path(digest)?;
+        let mut all = self.read_refs(digest)?;
         let new = all.missing_refs(refs);
         if new.is_empty() {
             return Ok(all);
@@ -258,7 +259,8 @@ impl BlobStore {
         head: u64,
     ) -> Result<(), BlobError> {
         let _lock = self.lock_changes();
-        let (path, refs) = (self.refs_path(digest)?, self.read_refs(digest)?);
+        let path = self.refs_path(digest)?;
+        let refs = self.read_refs(digest)?;
         let folded = refs.clone().collapse_archived_jobs(is_archived, head);
         if folded == refs {
             return Ok(());
@@ -329,7 +331,8 @@ impl BlobStore {
     pub fn remove_if_corrupt(&self, digest: &str) -> Result<bool, BlobError> {
         let path = self.blob_path(digest)?;
         let mut file = File::open(&path).map_err(io_error("open", &path))?;
-        let (mut hash, mut piece) = (Sha256::new(), vec![0; PIECE_BYTES]);
+        let mut hash = Sha256::new();
+        let mut piece = vec![0; PIECE_BYTES];
         loop {
             match file.read(&mut piece).map_err(io_error("read", &path))? {
                 0 => break,
@@ -369,7 +372,8 @@ impl BlobStore {
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
         let file = file.map_err(io_error("make", &path))?;
-        let (store, digest) = (self.clone(), digest.to_owned());
+        let store = self.clone();
+        let digest = digest.to_owned();
         Ok(IncomingBlob { store, file, path, target, digest, bytes: 0, hash: Sha256::new() })
     }
 
@@ -461,8 +465,8 @@ mod tests {
         drop(cut);
         assert_eq!(blobs.file_names().unwrap(), Vec::<String>::new(), "nothing is left of either");
 
-        let (mut one, mut other) =
-            (blobs.begin_receive(&digest).unwrap(), blobs.begin_receive(&digest).unwrap());
+        let mut one = blobs.begin_receive(&digest).unwrap();
+        let mut other = blobs.begin_receive(&digest).unwrap();
         for piece in content.chunks(1_000) {
             one.append_chunk(piece).unwrap();
             other.append_chunk(piece).unwrap();

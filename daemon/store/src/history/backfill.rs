@@ -148,8 +148,8 @@ impl FetchedGapBatches {
         if batch.last_index() != wanted.to || batch.first_index() < wanted.from {
             return Ok(BackfillOutcome::NotWanted);
         }
-        let (reads_below, digests_from) =
-            (shared.reads.hidden_below(), shared.reads.digest_chain_start().0);
+        let reads_below = shared.reads.hidden_below();
+        let digests_from = shared.reads.digest_chain_start().0;
         verify_batch(&batch.0, &wanted.anchor, (reads_below, digests_from))
             .map_err(HistoryError::Mismatch)?;
         self.write_batch(&batch.0)?;
@@ -252,7 +252,8 @@ impl FetchedGapBatches {
                 match own.filter(|_| shared.gap_end_hash(newest.last) == Some(newest.head)) {
                     None => self.discard_batches()?,
                     Some(gap) if oldest.first > gap.0 && gaps.last() == Some(gap) => {
-                        let (to, anchor) = (oldest.first - 1, oldest.previous);
+                        let to = oldest.first - 1;
+                        let anchor = oldest.previous;
                         return Ok(Some(MissingHistoryRange { from: gap.0, to, anchor }));
                     }
                     // Install the fetched batches if they fill their gap, or if fetching moves on
@@ -300,7 +301,9 @@ impl FetchedGapBatches {
     }
 
     fn encode_blocks(&mut self, batch: &RecordBlock) -> std::io::Result<Vec<u8>> {
-        let (mut bytes, mut group, mut raw) = (Vec::new(), Vec::<StoredRecord<'_>>::new(), 0);
+        let mut bytes = Vec::new();
+        let mut group = Vec::<StoredRecord<'_>>::new();
+        let mut raw = 0;
         for record in batch.records() {
             raw += record.canonical.map_or(0, <[u8]>::len);
             let last = record.index == batch.last_record_index();
@@ -362,7 +365,8 @@ impl FetchedGapBatches {
         draft: &Path,
     ) -> Result<Option<(Vec<HistoryBlockLocation>, u64)>, HistoryError> {
         let mut out = BufWriter::new(create_file(draft)?);
-        let (mut places, mut offset) = (Vec::new(), 0);
+        let mut places = Vec::new();
+        let mut offset = 0;
         for part in &self.batches {
             let path = batch_file_path(&self.segment_set.folder, part.first);
             let bytes = fs::read(&path).map_err(HistoryError::io("read", &path))?;

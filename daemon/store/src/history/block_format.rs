@@ -211,7 +211,9 @@ impl RecordBlock {
         previous: Hash,
         records: impl IntoIterator<Item = (Hash, B)>,
     ) -> RecordBlock {
-        let (raw, starts, has_digests) = (Vec::new(), Vec::new(), false);
+        let raw = Vec::new();
+        let starts = Vec::new();
+        let has_digests = false;
         let mut block = RecordBlock { first, previous, raw, starts, has_digests };
         for (this, body) in records {
             assert!(block.raw.len() < RAW_BYTES_MAX as usize, "a block is over its limit");
@@ -280,7 +282,9 @@ impl RecordBlock {
         if starts.len() != header.count as usize {
             return Err("a block holds another number of records than it says");
         }
-        let (first, previous, has_digests) = (header.first, header.previous, header.has_digests);
+        let first = header.first;
+        let previous = header.previous;
+        let has_digests = header.has_digests;
         Ok(RecordBlock { first, previous, raw, starts, has_digests })
     }
 
@@ -378,7 +382,9 @@ mod tests {
     #[test]
     fn a_block_has_no_more_records_than_its_bytes_can_hold() {
         let claims = |count: u32| {
-            let (first, raw_bytes, previous) = (1, 3 * RECORD_OVERHEAD as u32, [0; 32]);
+            let first = 1;
+            let raw_bytes = 3 * RECORD_OVERHEAD as u32;
+            let previous = [0; 32];
             let header = BlockHeader {
                 has_digests: false,
                 crc: 0,

@@ -104,11 +104,13 @@ pub(super) fn encode_summary<'a>(
     facts: impl ExactSizeIterator<Item = &'a HistoryRecordIndexFields>,
 ) -> Vec<u8> {
     let count = facts.len() as u64;
-    let (mut names, mut users) =
-        (DictionaryEncoder::<&str>::new(), DictionaryEncoder::<&str>::new());
+    let mut names = DictionaryEncoder::<&str>::new();
+    let mut users = DictionaryEncoder::<&str>::new();
     let mut nodes = DictionaryEncoder::<&[u32]>::new();
     let mut rows = Vec::new();
-    let (mut times, mut before, mut sequence) = ((i64::MAX, i64::MIN), 0i64, 0i64);
+    let mut times = (i64::MAX, i64::MIN);
+    let mut before = 0i64;
+    let mut sequence = 0i64;
     for fact in facts {
         let ended = fact.master_end_time();
         times = (times.0.min(ended), times.1.max(ended));
@@ -151,12 +153,14 @@ impl<'a> BlockSummary<'a> {
     /// Parses the header of a block summary.
     pub(super) fn parse_header(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
         let mut reader = VarintReader(bytes);
-        let (first, count) = (reader.read_varint()?, reader.read_varint()?);
+        let first = reader.read_varint()?;
+        let count = reader.read_varint()?;
         let times = (reader.read_zigzag_varint()?, reader.read_zigzag_varint()?);
         let text = |reader: &mut VarintReader<'a>| {
             std::str::from_utf8(reader.read_length_prefixed()?).ok()
         };
-        let (names, users) = (reader.read_list(text)?, reader.read_list(text)?);
+        let names = reader.read_list(text)?;
+        let users = reader.read_list(text)?;
         let node = |reader: &mut VarintReader<'a>| u32::try_from(reader.read_varint()?).ok();
         let nodes = reader.read_list(|reader| reader.read_list(node))?;
         Some(BlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
@@ -165,7 +169,8 @@ impl<'a> BlockSummary<'a> {
     /// Decodes the index fields of every record, oldest first.
     pub(super) fn decode_rows(&self) -> Option<Vec<HistoryRecordIndexFields>> {
         let mut reader = VarintReader(self.rows);
-        let (mut before, mut sequence) = (0i64, 0i64);
+        let mut before = 0i64;
+        let mut sequence = 0i64;
         (0..self.count).map(|_| self.decode_row(&mut reader, &mut before, &mut sequence)).collect()
     }
 

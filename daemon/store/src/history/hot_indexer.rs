@@ -140,7 +140,8 @@ impl OpenedHotIndex {
         let Some(segment) = newest.filter(|_| self.from == 0) else {
             return Ok(());
         };
-        let (last, head) = (segment.last_index(), segment.read_lock_extent().head);
+        let last = segment.last_index();
+        let head = segment.read_lock_extent().head;
         self.from = last + 1;
         let puts = vec![
             (watermark_key(APPLIED), encode_applied_watermark(head, last)),
@@ -198,7 +199,8 @@ impl OpenedHotIndex {
             return Ok(false);
         }
         let rows = self.index.scan(&summary_key(0), &summary_key(last), false, blocks)?;
-        let (mut batch, mut shared) = (IndexBatch::default(), BTreeSet::new());
+        let mut batch = IndexBatch::default();
+        let mut shared = BTreeSet::new();
         let mut from = boundary;
         for (key, value) in &rows {
             let summary = BlockSummary::parse_header(value).ok_or(HotIndexError::CorruptRow)?;

@@ -169,7 +169,8 @@ impl HistoryRecordIndexFields {
             subject: match &parsed.tree {
                 Some(_) => HistoryRecordKindAndJob::Tree,
                 None => {
-                    let (job, addendum) = (parsed.job.as_deref(), parsed.addendum.as_deref());
+                    let job = parsed.job.as_deref();
+                    let addendum = parsed.addendum.as_deref();
                     classify_record(job, addendum, parsed.audit.is_some())
                 }
             },

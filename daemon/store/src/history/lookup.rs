@@ -233,7 +233,8 @@ impl History {
     /// The highest revision up to `revision` whose record is on this node, and that record's index.
     fn revision_at_most(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut best = self.shared.queue.revision_at_most(revision);
-        let (first, slot) = (SharedRow::for_revision(0), SharedRow::for_revision(revision));
+        let first = SharedRow::for_revision(0);
+        let slot = SharedRow::for_revision(revision);
         // Each index row holds a range of revisions. Read the preceding row too, because the row
         // for `revision` may contain only higher revisions.
         let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
@@ -305,7 +306,8 @@ impl History {
     /// # Errors
     /// Fails on corruption or an I/O error.
     pub fn records_in_range(&self, from: u64, to: u64) -> Result<Vec<Archived>, HistoryError> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let to = to.min(self.shared.newest_index().unwrap_or(0));
         let mut index = self.skip_gap(from.max(self.shared.floor()));
         while index <= to && bytes < RANGE_BYTES_MAX {
@@ -325,7 +327,8 @@ impl History {
     /// # Errors
     /// Fails on corruption or an I/O error.
     pub fn chained_records(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
-        let (mut links, mut bytes) = (Vec::new(), 0);
+        let mut links = Vec::new();
+        let mut bytes = 0;
         let to = to.min(self.shared.newest_index().unwrap_or(0));
         let mut index = self.skip_gap(from.max(self.shared.floor()));
         while index <= to && bytes < RANGE_BYTES_MAX {
@@ -370,7 +373,8 @@ impl History {
         let since_us =
             || self.shared.segment_set.segment_for_record(index).and_then(since).unwrap_or(0);
         if let Some(PendingRecord { record, .. }) = self.shared.queue.queued_record_at(index) {
-            let (link, canonical) = (record.link, Some(record.canonical));
+            let link = record.link;
+            let canonical = Some(record.canonical);
             return Ok(Some(ChainedRecord { link, canonical, digest: None, since_us: 0 }));
         }
         let block = self.shared.segment_set.block_for_record(index)?;

@@ -25,7 +25,8 @@ impl HistorySharedState {
         // Read the head before the segments. Otherwise a segment added in between would look like a
         // gap.
         let end = self.last_skip_ahead_chain_head().map_or(0, |head| head.index);
-        let (mut gaps, mut next) = (Vec::new(), floor);
+        let mut gaps = Vec::new();
+        let mut next = floor;
         for segment in self.visible_segments() {
             if segment.first > next {
                 gaps.push((next, segment.first - 1));

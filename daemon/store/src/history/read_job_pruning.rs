@@ -360,7 +360,8 @@ fn write_pruned_copy(
     let mut out = BufWriter::new(file);
     let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
         .map_err(HistoryError::io("compress for", &draft.path))?;
-    let (source, mut builder) = (old.open()?, PrunedBlockBuilder::default());
+    let source = old.open()?;
+    let mut builder = PrunedBlockBuilder::default();
     let mut head = (old.first.saturating_sub(1), GENESIS);
     for location in old.block_locations()? {
         if stop.load(Relaxed) {
@@ -377,7 +378,8 @@ fn write_pruned_copy(
         }
     }
     builder.flush(&mut out, draft, &mut compressor)?;
-    let (last, hash) = (draft.read_lock_extent().last, draft.read_lock_extent().head);
+    let last = draft.read_lock_extent().last;
+    let hash = draft.read_lock_extent().head;
     if head != (last, hash) {
         return Err(HistoryError::damaged(&old.path, 0, "it does not end with its last record"));
     }

@@ -91,7 +91,9 @@ impl History {
     /// Fails on corruption or an I/O error.
     pub fn encode_backfill_batch(&self, from: u64, to: u64) -> Result<Vec<u8>, HistoryError> {
         let from = from.max(self.shared.floor()).max(1);
-        let (mut next, mut bytes, mut previous) = (to, 0, GENESIS);
+        let mut next = to;
+        let mut bytes = 0;
+        let mut previous = GENESIS;
         let mut newest_first: Vec<(Hash, Option<Vec<u8>>, Option<Hash>)> = Vec::new();
         while next >= from && bytes < BATCH_BYTES {
             let Some(block) = self.shared.segment_set.block_for_record(next)? else {

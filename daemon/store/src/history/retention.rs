@@ -88,7 +88,8 @@ impl HistorySharedState {
 
     /// The segments that readers see, oldest first.
     pub(super) fn visible_segments(&self) -> Vec<Arc<HistorySegment>> {
-        let (floor, mut segments) = (self.floor(), self.segment_set.segments());
+        let floor = self.floor();
+        let mut segments = self.segment_set.segments();
         segments.retain(|segment| segment.last_index() >= floor);
         segments
     }

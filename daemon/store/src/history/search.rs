@@ -184,7 +184,8 @@ impl History {
         segment: &Arc<HistorySegment>,
     ) -> Result<SearchControlFlow, HistoryError> {
         loop {
-            let (from, to) = (summary_key(segment.first), summary_key(walk.next));
+            let from = summary_key(segment.first);
+            let to = summary_key(walk.next);
             let rows = match self
                 .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
             {

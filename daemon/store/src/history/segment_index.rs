@@ -201,7 +201,8 @@ impl SegmentIndex {
         let file = self.open_file()?;
         let mut buffer = vec![0; 64 << 10];
         for span in &self.footer.spans {
-            let (mut at, mut crc) = (span.offset, 0);
+            let mut at = span.offset;
+            let mut crc = 0;
             let end = span.offset.saturating_add(span.bytes);
             while at < end {
                 let part = buffer.len().min((end - at) as usize);
@@ -249,7 +250,8 @@ impl SegmentIndex {
         section: IndexSection,
         key: &[u8],
     ) -> Result<u64, HistoryError> {
-        let (mut low, mut high) = (0, self.row_count(section));
+        let mut low = 0;
+        let mut high = self.row_count(section);
         while low < high {
             let middle = low + (high - low) / 2;
             if self.read_row::<N>(file, section, middle)?[..key.len()] <= *key {
@@ -403,7 +405,8 @@ pub(super) fn record_runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
 
 fn decode_run_number_deltas(packed: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(packed);
-    let (mut runs, mut at) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut at = 0;
     while let Some(step) = reader.read_varint() {
         at += step as usize;
         runs.push(at);

@@ -258,7 +258,8 @@ impl HistorySegmentIndexBuilder {
     ) -> IndexFooter {
         let extent = segment.read_lock_extent();
         let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
-        let (first, last) = (self.revisions.first(), self.revisions.last());
+        let first = self.revisions.first();
+        let last = self.revisions.last();
         IndexFooter {
             first: segment.first,
             last: extent.last,

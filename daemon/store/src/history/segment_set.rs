@@ -30,7 +30,8 @@ pub(super) struct SegmentSet {
 impl SegmentSet {
     /// Creates a set from segments that are sorted oldest first.
     pub(super) fn new(folder: PathBuf, segments: Vec<Arc<HistorySegment>>) -> SegmentSet {
-        let (segments, cache) = (RwLock::new(segments), Mutex::default());
+        let segments = RwLock::new(segments);
+        let cache = Mutex::default();
         SegmentSet { folder, segments, cache, files: RwLock::new(()) }
     }
 

@@ -223,7 +223,8 @@ impl HistorySegmentWriter {
         let Some(segment) = newest.filter(|segment| segment.sealed_index().is_none()) else {
             return Ok(());
         };
-        let (last, bytes) = (segment.last_index(), segment.read_lock_extent().bytes);
+        let last = segment.last_index();
+        let bytes = segment.read_lock_extent().bytes;
         let file = open_writable(&segment.path)?;
         // Sync any data that a crash left unsynced, before appending to this segment or the next
         // segment.

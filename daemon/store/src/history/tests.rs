@@ -98,7 +98,8 @@ fn indices(page: &SearchPage) -> Vec<u64> {
 
 #[test]
 fn the_history_works_without_its_index_until_that_can_be_created() {
-    let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+    let folder = ScratchFolder::new();
+    let mut maker = RecordGenerator::new();
     let records = maker.next_jobs(40);
     // Block the index directory with a file that the history cannot remove.
     let index_path = folder.path().join("index");
@@ -119,7 +120,8 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
 
 #[test]
 fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
-    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().next_jobs(400));
+    let folder = ScratchFolder::new();
+    let records = RecordGenerator::new().next_jobs(400);
     let thread = spawn(&folder);
     // Block the first segment's index file with a directory. The segment is corrupted further down.
     let index_path = folder.path().join("history/00000000000000000001.idx");
@@ -168,7 +170,8 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
 
 #[test]
 fn a_panic_in_the_history_thread_is_reported_to_writers() {
-    let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+    let folder = ScratchFolder::new();
+    let mut maker = RecordGenerator::new();
     let thread = spawn(&folder);
     archive(&thread, &maker.next_jobs(3));
     thread.handle.on_synced(3, Box::new(|_| panic!("on purpose")));
@@ -180,9 +183,11 @@ fn a_panic_in_the_history_thread_is_reported_to_writers() {
 #[test]
 fn a_record_is_readable_as_soon_as_it_is_archived() {
     let folder = ScratchFolder::new();
-    let (records, thread) = (RecordGenerator::new().next_jobs(800), spawn(&folder));
+    let records = RecordGenerator::new().next_jobs(800);
+    let thread = spawn(&folder);
     std::thread::scope(|scope| {
-        let (history, expected) = (&thread.history, &records);
+        let history = &thread.history;
+        let expected = &records;
         for reader in 0..3 {
             scope.spawn(move || {
                 for round in 0..400 {
@@ -220,7 +225,8 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
     // Rows of sealed segments leave the hot index.
     let boundary = thread.history.shared.segment_set.segments().last().unwrap().first;
     let oldest = || {
-        let (from, to) = (hot_index::summary_key(0), hot_index::summary_key(u64::MAX));
+        let from = hot_index::summary_key(0);
+        let to = hot_index::summary_key(u64::MAX);
         let row =
             thread.history.with_hot_index(|index| index.scan(&from, &to, false, 1)).unwrap().pop();
         row.map_or(u64::MAX, |(key, _)| hot_index::trailing_u64(&key).unwrap())
@@ -392,11 +398,13 @@ impl HistoryKeyValueIndex for FailingHotIndex {
 
 #[test]
 fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
-    let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+    let folder = ScratchFolder::new();
+    let mut maker = RecordGenerator::new();
     // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
     // hit the failing index first.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let (thread, mut records) = (RunningHistory::spawn(&start).unwrap(), maker.next_jobs(60));
+    let thread = RunningHistory::spawn(&start).unwrap();
+    let mut records = maker.next_jobs(60);
     archive(&thread, &records);
     let broken = hot_indexer::OpenedHotIndex {
         index: Box::new(FailingHotIndex),

@@ -253,7 +253,8 @@ impl HistoryWriteQueueState {
     }
 
     fn insert(&mut self, pending: PendingRecord) {
-        let (index, bytes) = (pending.record.link.index, pending.record.canonical.len());
+        let index = pending.record.link.index;
+        let bytes = pending.record.canonical.len();
         match pending.fields.subject {
             HistoryRecordKindAndJob::Job(id) => drop(self.jobs.insert(id, index)),
             HistoryRecordKindAndJob::Addendum(id) => drop(self.addenda.insert((id, index))),
@@ -282,7 +283,9 @@ impl HistoryWriteQueueState {
     }
 
     fn take_work(&mut self) -> HistoryWriterWork {
-        let (mut records, mut bytes, mut all) = (Vec::new(), 0, true);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut all = true;
         for (index, pending) in self.pending.range(self.taken + 1..) {
             if bytes >= super::BLOCK_RAW_BYTES {
                 all = false;

@@ -187,7 +187,8 @@ impl JobFileDir {
     ) -> io::Result<u64> {
         let mut removed = 0;
         while let Some(day) = self.days.keys().next().cloned().filter(|_| self.exceeds_limits()) {
-            let (files, counted) = (list_job_files(&day)?, (self.days.clone(), self.total));
+            let files = list_job_files(&day)?;
+            let counted = (self.days.clone(), self.total);
             if files.is_empty() {
                 // The files were removed externally.
                 let gone = self.days.get(&day).copied().unwrap_or_default();

@@ -48,7 +48,8 @@ impl HashChainFileWriter {
         newest: u64,
         in_history: impl Fn(u64) -> Option<String>,
     ) -> io::Result<HashChainFileWriter> {
-        let (mut last, mut files) = (0, Vec::new());
+        let mut last = 0;
+        let mut files = Vec::new();
         for day in days {
             let path = day.join(LINES_NAME);
             if path.exists() {
@@ -166,7 +167,8 @@ pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> 
 /// The record indexes of a file's first and last line, or `None` if it has no lines.
 fn repair_and_read_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let (last, mut line) = (truncate_torn_line(&file)?, Vec::new());
+    let last = truncate_torn_line(&file)?;
+    let mut line = Vec::new();
     BufReader::new(&file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
     Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
 }
@@ -226,7 +228,8 @@ pub(super) fn truncate_torn_line(file: &File) -> io::Result<u64> {
 
 /// The offset after the line of record `upto`. Lines are sorted, so this is a binary search.
 fn line_end_offset(file: &File, length: u64, upto: u64) -> io::Result<u64> {
-    let (mut low, mut high) = (0, length);
+    let mut low = 0;
+    let mut high = length;
     while low < high {
         let middle = low + (high - low) / 2;
         let start =

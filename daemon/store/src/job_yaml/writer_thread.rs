@@ -130,8 +130,8 @@ impl JobFileWriterThread {
     /// # Errors
     /// If no thread can be started.
     pub fn spawn(options: JobFileWriterOptions) -> io::Result<JobFileWriterThread> {
-        let (metrics, stop_signal) =
-            (Arc::new(JobFileMetrics::default()), Arc::new(JobFileStopSignal::default()));
+        let metrics = Arc::new(JobFileMetrics::default());
+        let stop_signal = Arc::new(JobFileStopSignal::default());
         let for_thread = (Arc::clone(&metrics), Arc::clone(&stop_signal));
         let join = std::thread::Builder::new()
             .name("job-files".to_owned())
@@ -263,7 +263,8 @@ impl<'a> JobFileWorker<'a> {
         metrics: &'a JobFileMetrics,
     ) -> Result<JobFileWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
         let read = |name| options.history.read_named_watermark(name).unwrap_or_default();
-        let (files_mark, lines_mark) = (read(FILES_MARK), read(LINES_MARK));
+        let files_mark = read(FILES_MARK);
+        let lines_mark = read(LINES_MARK);
         let reads_mark = read(READS_MARK);
         let opened = JobFileDir::open(&options.folder, options.limits).and_then(|folder| {
             let days = day_dirs(&options.folder)?;
@@ -438,7 +439,8 @@ impl<'a> JobFileWorker<'a> {
     }
 
     fn write_chain_lines(&mut self) -> io::Result<()> {
-        let (newest, proof) = (self.known, self.options.history.second_chain_start());
+        let newest = self.known;
+        let proof = self.options.history.second_chain_start();
         if !self.is_proof_checked && proof.0 > 0 {
             self.is_proof_checked = true;
             self.lines.truncate_lines_without_proof(proof.0)?;
@@ -667,7 +669,8 @@ mod tests {
     #[test]
     fn every_record_has_its_line_and_every_job_its_file() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         let projection = spawn(&scratch, &thread, limits(1000));
         let mut records = maker.next_jobs(100);
         records.extend([maker.next_failed_login(), maker.next_addendum("11.7"), maker.next_job()]);
@@ -691,7 +694,8 @@ mod tests {
     #[test]
     fn newest_files_remain_and_chain_is_complete() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         thread.handle.set_second_chain_start(1, chain::GENESIS);
         maker.next_jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(100));
@@ -731,7 +735,8 @@ mod tests {
     #[test]
     fn forged_user_is_detected() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         let records = maker.next_jobs(100);
         let hash = |at: usize| chain::from_text(&records[at - 1].link.this).unwrap();
         thread.handle.set_second_chain_start(51, hash(50));
@@ -761,7 +766,8 @@ mod tests {
     #[test]
     fn lines_of_the_second_chain_that_were_lost_are_written_again() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         let records = maker.next_jobs(40);
         thread.handle.set_second_chain_start(11, chain::from_text(&records[9].link.this).unwrap());
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
@@ -785,7 +791,8 @@ mod tests {
     #[test]
     fn no_line_is_written_after_a_start_before_the_second_chain_is_known() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         thread.handle.set_second_chain_start(1, chain::GENESIS);
         maker.next_jobs(10).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
@@ -811,7 +818,8 @@ mod tests {
     #[test]
     fn pruning_reads_removes_files_but_not_lines() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         maker.next_jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
@@ -992,7 +1000,8 @@ mod tests {
     #[test]
     fn a_gap_is_waited_for_and_written_when_it_is_filled() {
         let scratches = [Scratch::new(), Scratch::new()];
-        let (mut maker, source) = (RecordGenerator::new(), open(&scratches[0]));
+        let mut maker = RecordGenerator::new();
+        let source = open(&scratches[0]);
         let records = maker.next_jobs(300);
         records.iter().for_each(|record| source.handle.archive(record.clone()).unwrap());
         source.handle.sync_to(300).unwrap();
@@ -1068,7 +1077,8 @@ mod tests {
     #[test]
     fn days_are_removed_with_their_dropped_records() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let mut maker = RecordGenerator::new();
+        let thread = open(&scratch);
         for day in 0..3 {
             for _ in 0..100 {
                 let mut job = history::fixture::sample_job_record(maker.0.index + 1);
@@ -1095,7 +1105,8 @@ mod tests {
         // Simulate a clock that went back. Removing the second day would then break the chain.
         let text =
             |day: &str| std::fs::read_to_string(folder.join(day).join("chain.jsonl")).unwrap();
-        let (second, third) = (text("2026/11/21"), text("2026/11/22"));
+        let second = text("2026/11/21");
+        let third = text("2026/11/22");
         let both = format!("{}\n{third}", second.lines().next().unwrap());
         std::fs::write(folder.join("2026/11/22/chain.jsonl"), both).unwrap();
         assert_eq!(hash_chain_file::expired_days(&folder, 220).unwrap(), Vec::<PathBuf>::new());

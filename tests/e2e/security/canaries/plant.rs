@@ -87,7 +87,8 @@ impl PlantedSecrets {
 
     fn plant_in_commands(&mut self, node: &TestNode) {
         for (program, code) in [("/bin/true", 0), ("/bin/false", 1), ("/bin/not-allowed", 1)] {
-            let (stdin, env) = (self.new_secret("stdin"), self.new_secret("env"));
+            let stdin = self.new_secret("stdin");
+            let env = self.new_secret("env");
             let params = json!({"argv": [program], "stdin": stdin, "env": {"CANARY": env}});
             let ran = self.job(node, "command_run", params);
             assert_eq!(ran["result"]["result_code"], code, "{program}: {ran}");
@@ -142,8 +143,10 @@ impl PlantedSecrets {
     }
 
     fn plant_in_headers(&mut self, node: &TestNode) {
-        let (foreign, cookie) = (self.new_secret("a header"), self.new_secret("a cookie"));
-        let (query, beyond) = (self.new_secret("a query"), self.new_secret("beyond 256 bytes"));
+        let foreign = self.new_secret("a header");
+        let cookie = self.new_secret("a cookie");
+        let query = self.new_secret("a query");
+        let beyond = self.new_secret("beyond 256 bytes");
         let agent = format!("{}{beyond}", "a".repeat(256));
         let headers = [
             ("X-Foo", foreign.as_str()),
@@ -172,8 +175,8 @@ impl PlantedSecrets {
         self.record_reply("path", &reply);
         // People paste passwords into the user name field. So the name of a failed login is
         // recorded only if it is a syntactically valid user name.
-        let (user, password) =
-            (self.new_secret("A pasted one"), self.new_secret("a wrong password"));
+        let user = self.new_secret("A pasted one");
+        let password = self.new_secret("a wrong password");
         let reply =
             node.connect().request("POST", "/", &Login::basic(&user, &password), &[], b"{}");
         self.record_reply("wrong login", &reply.expect("an answer"));
@@ -294,8 +297,8 @@ impl PlantedSecrets {
         let reply =
             node.connect().request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
         self.record_reply("user_login", &reply.expect("an answer"));
-        let (secret, password) =
-            (self.new_secret("a wrong one-time secret"), self.new_secret("its new one"));
+        let secret = self.new_secret("a wrong one-time secret");
+        let password = self.new_secret("its new one");
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_init",
                           "params": ["canary_later", secret, password]});
         let reply =

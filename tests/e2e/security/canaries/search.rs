@@ -59,7 +59,8 @@ impl Haystack {
     pub(crate) fn add_folder(&mut self, folder: &Path) {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let entry = entry.expect("an entry");
-            let (kind, path) = (entry.file_type().expect("its type"), entry.path());
+            let kind = entry.file_type().expect("its type");
+            let path = entry.path();
             if kind.is_dir() {
                 self.add_folder(&path);
             } else if kind.is_file() {

@@ -63,12 +63,15 @@ fn wait_for_release(node: &TestNode, before: u64) -> u64 {
 #[test]
 fn request_flood_uses_bounded_memory_and_releases_it() {
     let mut node = start_node();
-    let (endpoint, login, pid) = (endpoint(&node), node.admin(), node.pid());
+    let endpoint = endpoint(&node);
+    let login = node.admin();
+    let pid = node.pid();
     for _ in 0..50 {
         node.connect().call(&login, "job_exec", json!(["node_list"])).expect("a result");
     }
     let before = resident_kib(pid);
-    let (most, over) = (AtomicU64::new(before), AtomicBool::new(false));
+    let most = AtomicU64::new(before);
+    let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&over);
         scope.spawn(|| {
@@ -91,7 +94,8 @@ fn request_flood_uses_bounded_memory_and_releases_it() {
         drop(begun);
         let floods: Vec<_> = (0..16)
             .map(|number| {
-                let (endpoint, login) = (endpoint.with_source(new_network()), &login);
+                let endpoint = endpoint.with_source(new_network());
+                let login = &login;
                 scope.spawn(move || flood(&endpoint, login, number))
             })
             .collect();

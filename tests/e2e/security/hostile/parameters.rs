@@ -47,7 +47,8 @@ fn injection_in_any_job_parameter_gets_a_well_formed_response() {
     let mut node = start_node();
     let endpoint = endpoint(&node);
     let mut lines = RpcTestSession::new(&node.admin(), || endpoint.open());
-    let (mut calls, mut unclear) = (0, Vec::new());
+    let mut calls = 0;
+    let mut unclear = Vec::new();
     for job in JOBS {
         let declared = &job.declaration;
         let example = declared.example_values().first().cloned().expect("an example");
@@ -160,8 +161,8 @@ fn injection_in_rest_action_routes_is_rejected() {
     ] {
         for poison in PAYLOADS.into_iter().chain(["<script>"]) {
             let encoded = poison.bytes().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>();
-            let (path, page) =
-                (format!("/api/v1/{route}{}", encoded.concat()), [("Accept", "text/html")]);
+            let path = format!("/api/v1/{route}{}", encoded.concat());
+            let page = [("Accept", "text/html")];
             let reply = node.connect().request(method, &path, &node.admin(), &page, b"");
             let reply = reply.expect("an answer");
             let is_harmless =

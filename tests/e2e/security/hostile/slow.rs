@@ -70,7 +70,8 @@ fn slow_clients_are_disconnected_while_others_are_served() {
     let mut node = start_node();
     let endpoint = endpoint(&node).with_timeout(PATIENCE);
     std::thread::scope(|scope| {
-        let (node, endpoint) = (&node, &endpoint);
+        let node = &node;
+        let endpoint = &endpoint;
         for _ in 0..4 {
             scope.spawn(|| slow_head(endpoint, false));
             scope.spawn(|| slow_head(endpoint, true));

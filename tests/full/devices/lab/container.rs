@@ -53,7 +53,8 @@ impl Container {
     #[track_caller]
     fn plug_in(lab: &Lab, base: &Path, machine: u32) -> Container {
         let name = format!("{}-{machine}", lab.folder.file_name().expect("a name").display());
-        let (tree, bmc) = (MachineRootFs::new(&name, base), IpmiSim::start(lab, machine));
+        let tree = MachineRootFs::new(&name, base);
+        let bmc = IpmiSim::start(lab, machine);
         install_units(lab, &tree, machine);
         let hardware = ContainerHardware::new(lab, &name, &tree, machine);
         let ((plug, socket), power_file) = (mpsc::channel(), bmc.power_file.clone());

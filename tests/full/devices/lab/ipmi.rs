@@ -37,7 +37,8 @@ impl IpmiSim {
     /// Starts the BMC of a machine whose power is on.
     #[track_caller]
     pub fn start(lab: &Lab, machine: u32) -> IpmiSim {
-        let (name, address) = (format!("ipmi-{machine}"), bmc(machine));
+        let name = format!("ipmi-{machine}");
+        let address = bmc(machine);
         let power_file = lab.write(&format!("{name}/power"), "1\n");
         let chassis = lab.write(&format!("{name}/chassis"), CHASSIS);
         let settings = format!(

@@ -178,7 +178,8 @@ impl Lab {
 
     /// Returns node options that make a member use the lab's Slurm and its wrapper scripts.
     pub fn options(&self) -> Options {
-        let (folder, path) = (self.folder.display(), std::env::var("PATH").expect("a PATH"));
+        let folder = self.folder.display();
+        let path = std::env::var("PATH").expect("a PATH");
         let environment = vec![
             ("PATH".to_owned(), format!("{folder}/bin:{path}")),
             ("SLURM_CONF".to_owned(), format!("{folder}/{}", slurm::CONFIGURATION)),

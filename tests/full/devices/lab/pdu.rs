@@ -36,10 +36,12 @@ impl Pdus {
     /// Starts and registers both units, with all outlets on.
     #[track_caller]
     pub fn start(lab: &Lab, node: &TestNode) -> Pdus {
-        let (log_file, script) = (lab.write("outlets", ""), lab.write("outlets.sh", OUTLETS));
+        let log_file = lab.write("outlets", "");
+        let script = lab.write("outlets.sh", OUTLETS);
         node.output("credential_set", json!({"name": "pdus", "user": "-", "secret": COMMUNITY}));
         let daemons = [7, 8].map(|unit| {
-            let (name, address) = (format!("pdu{unit}"), host(200 + unit));
+            let name = format!("pdu{unit}");
+            let address = host(200 + unit);
             let pdu = json!({"kind": "apc", "credential": "pdus"});
             node.output("device_set", json!({"devices": name, "address": address, "pdu": pdu}));
             let settings = format!(

@@ -109,7 +109,8 @@ async fn accept(listener: std::net::TcpListener, tls: TlsAcceptor, firmware: Sha
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let _ = stream.set_nodelay(true);
-        let (handshake, firmware) = (tls.accept(stream), firmware.clone());
+        let handshake = tls.accept(stream);
+        let firmware = firmware.clone();
         connections.spawn(async move {
             let Ok(stream) = handshake.await else { return };
             let service = service_fn(|request| handle_request(firmware.clone(), request));

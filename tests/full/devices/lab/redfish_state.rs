@@ -102,7 +102,8 @@ impl RedfishState {
 
     /// Adds a firmware update task in a state such as `Running`.
     pub fn set_update_state(&mut self, state: &str) {
-        let (service, tasks) = ("/redfish/v1/TaskService", "/redfish/v1/TaskService/Tasks");
+        let service = "/redfish/v1/TaskService";
+        let tasks = "/redfish/v1/TaskService/Tasks";
         self.tree[ROOT]["Tasks"] = json!({"@odata.id": service});
         self.tree[service] = json!({"Tasks": {"@odata.id": tasks}});
         self.tree[tasks] = json!({"Members": [{"@odata.id": UPDATE}]});

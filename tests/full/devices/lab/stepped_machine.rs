@@ -36,7 +36,8 @@ impl<'a> SteppedMachine<'a> {
 
     #[track_caller]
     fn register(lab: &'a Lab, node: &TestNode, machine: u32) -> SteppedMachine<'a> {
-        let (bmc, _sshd) = (MockRedfishBmc::start(lab, machine), Sshd::start(lab, host(machine)));
+        let bmc = MockRedfishBmc::start(lab, machine);
+        let _sshd = Sshd::start(lab, host(machine));
         bmc.state().set_reset_types(&["On", "ForceOff", "ForceRestart", "GracefulShutdown"]);
         let puppet = SteppedMachine { name: format!("m{machine}"), bmc, machine, lab, _sshd };
         puppet.write("requests", "");

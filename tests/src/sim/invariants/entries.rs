@@ -87,7 +87,8 @@ fn record_intent(ledger: &mut Ledger, applied: &Applied) {
 
 /// Notes what a new revision did to the registers.
 fn record_writes(ledger: &mut Ledger, applied: &Applied) {
-    let (before, after) = (&applied.before.config, &applied.after.config);
+    let before = &applied.before.config;
+    let after = &applied.after.config;
     if !ledger.watched || before.hash() == after.hash() {
         return;
     }
@@ -104,7 +105,8 @@ fn record_writes(ledger: &mut Ledger, applied: &Applied) {
 
 /// Check 3: revisions increase by one, and a revision's hash never changes.
 fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
-    let (before, after) = (applied.before, applied.after);
+    let before = applied.before;
+    let after = applied.after;
     let name = (3, "revisions_increase_and_keep_their_hash");
     let hash = after.config.hash();
     let changed = hash != before.config.hash();
@@ -235,7 +237,8 @@ fn nodes_are_the_same(ledger: &Ledger, applied: &Applied) -> CheckResult {
 /// Invariants 23 and 24: only members propose, membership changes by one member at a time, and at
 /// least one voter remains.
 fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
-    let (before, after) = (applied.before, applied.after);
+    let before = applied.before;
+    let after = applied.after;
     if let Some(proposal) = applied.proposal {
         let node = proposal.header.proposer;
         require(before.members.contains_key(&node), (23, "removed_is_out"), || {
@@ -248,7 +251,8 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckRes
     let roles = |state: &State| -> BTreeSet<(u64, bool)> {
         state.members.values().map(|member| (member.raft_id, member.voter)).collect()
     };
-    let (old, new) = (roles(before), roles(after));
+    let old = roles(before);
+    let new = roles(after);
     let moved: BTreeSet<u64> = old.symmetric_difference(&new).map(|(raft, _)| *raft).collect();
     let votes = new.iter().any(|(_, votes)| *votes);
     require(moved.len() <= 1 && votes, (24, "quorum_is_not_given_away"), || {
@@ -266,7 +270,8 @@ fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     for job in after.running.iter().filter_map(|sequence| after.jobs.get(sequence)) {
         let gone = job.open_commands().find(|open| !after.members.contains_key(&open.node));
         require(gone.is_none(), (8, "commands_start_once"), || {
-            let (id, node) = (&job.record.job, gone.map(|open| open.node));
+            let id = &job.record.job;
+            let node = gone.map(|open| open.node);
             format!("{id} waits for a command on node {node:?}, which is no member")
         })?;
     }

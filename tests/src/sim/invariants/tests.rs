@@ -175,8 +175,8 @@ fn invariants_4_5_and_6_a_job_that_comes_twice_is_found() {
     let (ledger, state) = seeded_ledger();
     let sound = step(&state, change(&state, "config_set", 2));
     let corrupt = |spoil: fn(&mut Step, &mut Ledger)| {
-        let (mut ledger, mut next) =
-            (seeded_ledger().0, step(&state, change(&state, "config_set", 2)));
+        let mut ledger = seeded_ledger().0;
+        let mut next = step(&state, change(&state, "config_set", 2));
         spoil(&mut next, &mut ledger);
         violation_number(next.check(&mut ledger))
     };
@@ -389,7 +389,8 @@ fn invariants_14_and_16_a_forbidden_job_and_a_secret_are_found() {
     run.submission.needs =
         Arc::new(RequiredRights { groups: vec!["root".into()], ..RequiredRights::default() });
     assert_eq!(violation_number(next.check(&mut ledger)), 14);
-    let (mut ledger, disk) = (seeded_ledger().0, MemDisk::new());
+    let mut ledger = seeded_ledger().0;
+    let disk = MemDisk::new();
     ledger.secrets.insert("canary-1".into());
     disk.put_file("log/seg", b"....canary-1....");
     assert_eq!(violation_number(check_running(&mut ledger, std::iter::once(&MemDisk::new()))), 0);
@@ -423,8 +424,8 @@ fn invariants_18_and_19_nodes_and_runs_that_differ_are_found() {
     foreign.config = foreign.config.set(&path(&["app", "n"]), &json!(5), 2).unwrap();
     assert_ne!(StateFingerprint::new(&foreign), StateFingerprint::new(&state));
     assert_eq!(violation_number(installed_states_are_known(&ledger, &foreign)), 18);
-    let (one, mut two) =
-        (RunFingerprint::new(&ledger, &state), RunFingerprint::new(&ledger, &state));
+    let one = RunFingerprint::new(&ledger, &state);
+    let mut two = RunFingerprint::new(&ledger, &state);
     assert_eq!(violation_number(wall_clocks_change_nothing(&one, &two)), 0);
     two.clock_us += 1;
     assert_eq!(violation_number(wall_clocks_change_nothing(&one, &two)), 19);

@@ -41,7 +41,8 @@ impl Simulation {
         }
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let Some(record) = process.dropped.take() else { return Ok(()) };
-        let (own, voters) = (process.identity.raft, &process.membership().voters);
+        let own = process.identity.raft;
+        let voters = &process.membership().voters;
         Ok(invariants::what_is_dropped_is_in_histories(&self.ledger, own, voters, record)?)
     }
 }

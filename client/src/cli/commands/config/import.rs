@@ -55,7 +55,8 @@ impl ConfigImportCommand {
             base_revision: None,
         };
         change.confirm_and_run(session, |expected| {
-            let (value, nulls) = (value.clone(), nulls.clone());
+            let value = value.clone();
+            let nulls = nulls.clone();
             let path = ("path", json!(path));
             params_without_nulls([
                 path,

@@ -155,7 +155,8 @@ mod tests {
         assert!(refused.to_string().contains("nothing was done"), "{refused}");
 
         let sealed = |old: &str, new: &str| {
-            let (old, value) = (json!({"secret": old}), json!({"key": {"secret": new}}));
+            let old = json!({"secret": old});
+            let value = json!({"key": {"secret": new}});
             json!([{"op": "replace", "path": "app/a", "old": old, "value": value}])
         };
         let shown = sealed("sha256:01", "sha256:02");

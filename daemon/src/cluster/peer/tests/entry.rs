@@ -30,7 +30,8 @@ async fn is_admitted(
 #[tokio::test]
 async fn only_a_member_with_its_own_key_is_admitted() {
     let site = PeerTestCa::new();
-    let (one, two) = (site.new_member(1, 1), site.new_member(2, 3));
+    let one = site.new_member(1, 1);
+    let two = site.new_member(2, 3);
     let node = RunningPeer::start(&site, one, &[two.peer_address()]).await;
     let foreign = Identity { cluster_id: "c2".to_owned(), ..two.identity.clone() };
     let former = Identity { incarnation: 2, ..two.identity.clone() };
@@ -82,7 +83,8 @@ async fn only_a_member_with_its_own_key_is_admitted() {
 #[tokio::test]
 async fn peers_connect_on_the_client_port_and_survive_its_drain() {
     let site = PeerTestCa::new();
-    let (one, two) = (site.new_member(1, 1), site.new_member(2, 1));
+    let one = site.new_member(1, 1);
+    let two = site.new_member(2, 1);
     let known = [one.peer_address(), two.peer_address()];
     let chain =
         crate::local::cert_parsing::chain_from_pem(&one.certificate, "cert").expect("a chain");
@@ -106,7 +108,9 @@ async fn peers_connect_on_the_client_port_and_survive_its_drain() {
 #[tokio::test]
 async fn a_dialer_rejects_a_member_other_than_the_one_it_dialled() {
     let site = PeerTestCa::new();
-    let (one, two, three) = (site.new_member(1, 1), site.new_member(2, 1), site.new_member(3, 1));
+    let one = site.new_member(1, 1);
+    let two = site.new_member(2, 1);
+    let three = site.new_member(3, 1);
     let mut wrong = three.peer_address();
     wrong.address = two.address.to_string();
     let known = [one.peer_address(), two.peer_address(), three.peer_address()];
@@ -126,7 +130,8 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     let [one, two, three] = nodes.as_slice() else { panic!("three") };
     let ask = |path| http::Request::get(path).body(Full::default()).expect("a request");
     let peers = Arc::clone(&two.peers);
-    let (to, request) = (one.id, ask("/never"));
+    let to = one.id;
+    let request = ask("/never");
     let open = tokio::spawn(async move { peers.request(to, request).await });
     eventually_async("the request's connection", async || {
         one.peers.0.links.load().get(&two.id).is_some_and(|link| link.open_connection_count() == 2)
@@ -156,7 +161,8 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
 #[tokio::test]
 async fn an_expired_certificate_is_accepted_but_reported_until_renewal() {
     let site = PeerTestCa::new();
-    let (one, mut two) = (site.new_member(1, 1), site.new_member(2, 1));
+    let one = site.new_member(1, 1);
+    let mut two = site.new_member(2, 1);
     let fresh = two.certificate.clone();
     two.certificate = site.issue(&two.identity, &two.key, Time(now().0 - 3 * YEAR_MICROS));
     let known = [one.peer_address(), two.peer_address()];

@@ -78,12 +78,14 @@ async fn a_restarting_member_is_reported_once_and_reconnected() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
     let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
-    let (two, one) = (nodes.pop().expect("two"), nodes.pop().expect("one"));
+    let two = nodes.pop().expect("two");
+    let one = nodes.pop().expect("one");
     one.peers.record_shutdown_notice(two.id);
     assert!(
         one.peers.has_announced_shutdown(two.id) && !one.peers.has_announced_shutdown(99 << 16 | 1)
     );
-    let (id, seed) = (two.id, two.shut_down().await);
+    let id = two.id;
+    let seed = two.shut_down().await;
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     for _ in 0..100 {
         assert!(!one.peers.send(id, 1, vec![1]));
@@ -123,7 +125,8 @@ async fn an_address_that_changed_is_dialled_and_the_former_one_still_tried() {
     // peer restarts.
     one.set_members(vec![known[1].clone()]);
     assert!(one.peers.is_connected(two.id));
-    let (id, seed) = (two.id, two.shut_down().await);
+    let id = two.id;
+    let seed = two.shut_down().await;
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let _two = RunningPeer::start(&site, seed, &[one.seed.peer_address()]).await;
     eventually_async("the stream again", async || one.peers.is_connected(id)).await;
@@ -132,7 +135,8 @@ async fn an_address_that_changed_is_dialled_and_the_former_one_still_tried() {
 #[tokio::test]
 async fn a_silent_stream_is_closed() {
     let site = PeerTestCa::new();
-    let (one, two) = (site.new_member(1, 1), site.new_member(2, 1));
+    let one = site.new_member(1, 1);
+    let two = site.new_member(2, 1);
     let node = RunningPeer::start(&site, one, &[two.peer_address()]).await;
     let mut silent = connect_raw(&site, node.seed.address, Some((&two.certificate, &two.key)))
         .await

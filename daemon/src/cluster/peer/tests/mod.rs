@@ -208,9 +208,11 @@ impl RunningPeer {
         let id = seed.identity.raft_id();
         let others = known.iter().filter(|one| one.raft_id != id).cloned().collect();
         let book = Arc::new(FakePeerDirectory { members: Mutex::new(others) });
-        let (tls, inbox, stop) =
-            (site.tls(&seed), Arc::<RecordingPeerService>::default(), Default::default());
-        let (directory, service) = (Arc::clone(&book) as _, Arc::clone(&inbox) as _);
+        let tls = site.tls(&seed);
+        let inbox = Arc::<RecordingPeerService>::default();
+        let stop = Default::default();
+        let directory = Arc::clone(&book) as _;
+        let service = Arc::clone(&inbox) as _;
         let peers =
             Peers::start(Arc::clone(&tls), directory, service, CancellationToken::clone(&stop));
         let accepting = tokio::spawn(std::future::ready(()));

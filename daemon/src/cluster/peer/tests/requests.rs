@@ -43,7 +43,8 @@ async fn waiting_requests_do_not_block_other_requests() {
     let nodes = PeerTestCa::new().start_cluster(2).await;
     let [one, two] = nodes.as_slice() else { panic!("two") };
     for _ in 0..tiebeam_proto::limits::WAITING_PER_NODE_MAX {
-        let (peers, id) = (Arc::clone(&one.peers), two.id);
+        let peers = Arc::clone(&one.peers);
+        let id = two.id;
         tokio::spawn(async move { peers.request(id, post("/never", "")).await });
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -56,7 +57,8 @@ async fn requests_to_a_restarted_member_use_a_new_connection() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
     let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
-    let (two, one) = (nodes.pop().expect("two"), nodes.pop().expect("one"));
+    let two = nodes.pop().expect("two");
+    let one = nodes.pop().expect("one");
     let id = two.id;
     one.peers.request(id, post("/", "a")).await.expect("a response");
     let peers = Arc::clone(&one.peers);

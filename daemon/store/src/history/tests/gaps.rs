@@ -40,7 +40,8 @@ fn assert_complete(thread: &RunningHistory, records: &[Archived]) {
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
     assert_eq!((history.contiguous_from(), history.missing_record_count()), (1, 0));
     assert_all_found(history, records);
-    let (mut found, mut cursor) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cursor = None;
     while found.len() < records.len() {
         let page =
             history.search(&HistoryFilter::default(), None, cursor.as_deref(), 1000).unwrap();
@@ -91,7 +92,9 @@ fn simulate_crash(
 fn a_history_is_copied_through_any_number_of_crashes() {
     let (source_folder, records) = sealed_history(5_000);
     let source = spawn(&source_folder);
-    let (folder, mut random, mut round) = (ScratchFolder::new(), 7_u64, 0);
+    let folder = ScratchFolder::new();
+    let mut random = 7_u64;
+    let mut round = 0;
     let mut next = |most: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (random >> 33) % most
@@ -99,7 +102,8 @@ fn a_history_is_copied_through_any_number_of_crashes() {
     loop {
         let thread = spawn_from_snapshot(&folder, head_at(&records, 5_000));
         assert_eq!(thread.history.newest_index(), 5_000);
-        let (mut parts, mut made) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut made = Vec::new();
         for _ in 0..1 + next(25) {
             let Some((from, to)) = thread.handle.next_missing_range().unwrap() else { break };
             let read = |path| (std::fs::read(&path).unwrap(), path);
@@ -186,7 +190,8 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
 #[test]
 fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
     let (source_folder, records) = sealed_history(800);
-    let (source, folder) = (spawn(&source_folder), ScratchFolder::new());
+    let source = spawn(&source_folder);
+    let folder = ScratchFolder::new();
     let thread = spawn_from_snapshot(&folder, head_at(&records, 800));
     // Make the index file unwritable, as on a disk that has filled up.
     let index_path = folder.path().join("history/00000000000000000401.idx");
@@ -207,7 +212,8 @@ fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
 #[test]
 fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     let (source_folder, records) = sealed_history(420);
-    let (source, folder) = (spawn(&source_folder), ScratchFolder::new());
+    let source = spawn(&source_folder);
+    let folder = ScratchFolder::new();
     let thread = spawn_from_snapshot(&folder, Head::EMPTY);
     archive(&thread, &records[..120]);
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
@@ -260,8 +266,8 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     // Another chain that has the same length.
     let mut other = RecordGenerator::new();
     other.next_failed_login();
-    let (other_folder, mut forged) =
-        (ScratchFolder::new(), vec![RecordGenerator::new().next_failed_login()]);
+    let other_folder = ScratchFolder::new();
+    let mut forged = vec![RecordGenerator::new().next_failed_login()];
     forged.extend(other.next_jobs(299));
     let liar = spawn(&other_folder);
     archive(&liar, &forged);

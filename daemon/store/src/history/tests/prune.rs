@@ -24,7 +24,8 @@ fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
     let alice = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
     let odd: Vec<_> = visible.iter().filter(|r| r.link.index % 2 == 1).cloned().collect();
     assert_eq!(search_all(history, &alice), newest_first(&odd));
-    let (mut links, mut from) = (Vec::new(), 1);
+    let mut links = Vec::new();
+    let mut from = 1;
     while from <= records.len() as u64 {
         links.extend(
             history.chained_records(from, u64::MAX).unwrap().into_iter().map(|linked| linked.link),
@@ -39,7 +40,8 @@ fn newest_first(records: &[Archived]) -> Vec<u64> {
 }
 
 fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
-    let (mut found, mut cursor) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cursor = None;
     loop {
         let page = history.search(filter, None, cursor.as_deref(), 100).unwrap();
         found.extend(indices(&page));
@@ -161,7 +163,8 @@ fn unreleased_records_are_not_pruned() {
 fn a_crash_at_any_step_leaves_the_old_segment_or_the_new_one() {
     let (folder, records) = sealed_history(800);
     let files = |kind: &str| segment_files(&folder, kind)[0].clone();
-    let (segment, index) = (files("seg"), files("idx"));
+    let segment = files("seg");
+    let index = files("idx");
     let old = [&segment, &index].map(|path| std::fs::read(path).unwrap());
     let thread = spawn(&folder);
     prune(&thread, 601);

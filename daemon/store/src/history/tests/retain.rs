@@ -34,7 +34,8 @@ fn assert_hidden_below(history: &History, records: &[Archived], floor: u64) {
         history.records_in_range(1, floor + 1).unwrap().first(),
         records.get(floor as usize - 1)
     );
-    let (mut found, mut cursor) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cursor = None;
     loop {
         let page = history.search(&HistoryFilter::default(), None, cursor.as_deref(), 300).unwrap();
         found.extend(indices(&page));
@@ -98,7 +99,8 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
 fn segment_removal_resumes_after_a_crash() {
     let (folder, records, floor) = history_with_floor();
     // Simulate a crash during removal: an index file without its segment, and the reverse.
-    let (segments, index_files) = (segment_files(&folder, "seg"), segment_files(&folder, "idx"));
+    let segments = segment_files(&folder, "seg");
+    let index_files = segment_files(&folder, "idx");
     std::fs::remove_file(&segments[0]).unwrap();
     std::fs::remove_file(&index_files[1]).unwrap();
     let thread = spawn(&folder);

@@ -9,10 +9,12 @@ use tiebeam_proto::time::Time;
 #[test]
 fn pagination_is_stable_while_records_arrive() {
     let folder = ScratchFolder::new();
-    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
+    let mut maker = RecordGenerator::new();
+    let thread = spawn(&folder);
     archive(&thread, &maker.next_jobs(300));
     let filter = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
-    let (mut found, mut cursor) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cursor = None;
     loop {
         let page = thread.history.search(&filter, None, cursor.as_deref(), 17).unwrap();
         found.extend(indices(&page));
@@ -58,7 +60,8 @@ const CASES: [Case; 13] = [
 #[test]
 fn filters_return_the_same_records_as_a_full_scan() {
     let folder = ScratchFolder::new();
-    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
+    let mut maker = RecordGenerator::new();
+    let thread = spawn(&folder);
     for _ in 0..40 {
         archive(&thread, &maker.next_jobs(8));
         archive(&thread, &[maker.next_failed_login(), maker.next_addendum("11.3")]);
@@ -70,7 +73,8 @@ fn filters_return_the_same_records_as_a_full_scan() {
     for (text, visible_to, keep) in CASES {
         let filter =
             HistoryRequest::from_json(&serde_json::from_str(text).unwrap()).unwrap().filter;
-        let (mut found, mut cursor) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut cursor = None;
         loop {
             let page = history.search(&filter, visible_to, cursor.as_deref(), 23).unwrap();
             found.extend(page.records);
@@ -112,7 +116,8 @@ fn a_request_names_the_key_that_is_wrong() {
 #[test]
 fn revisions_are_walked_by_path_and_time() {
     let folder = ScratchFolder::new();
-    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
+    let mut maker = RecordGenerator::new();
+    let thread = spawn(&folder);
     archive(&thread, &maker.next_jobs(300));
     let page = thread.history.revision_page(u64::MAX, None, None, 30).unwrap();
     let made: Vec<u64> = page.records.iter().map(|(revision, _)| *revision).collect();

@@ -17,7 +17,8 @@ fn history_speed() {
         status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default().to_owned()
     };
     println!("idle {}", memory());
-    let (mut waited, mut bytes) = (Duration::ZERO, 0);
+    let mut waited = Duration::ZERO;
+    let mut bytes = 0;
     for round in 0..count / 1000 {
         if round % 50 == 0 {
             println!("{round} {} {:?}", memory(), thread.handle.metrics().sealed);

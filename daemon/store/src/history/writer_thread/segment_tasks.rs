@@ -26,7 +26,8 @@ impl HistoryWriter {
         let Some(segment) = unsealed.or(prunable) else {
             return;
         };
-        let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&self.stop_sealing));
+        let shared = Arc::clone(&self.shared);
+        let stop = Arc::clone(&self.stop_sealing);
         let digests_from = shared.reads.digest_chain_start().0;
         let attempt = (work, segment.first);
         let thread = std::thread::Builder::new().name("history-seal".to_owned());
