@@ -62,7 +62,8 @@ pub struct DatabaseFailoverState {
     pub quorum: BTreeSet<u32>,
     /// Whether this epoch was confirmed, so that the primary may take writes.
     pub writable: bool,
-    /// The log index at which this history of the data began. Data of another base is obsolete.
+    /// Identifies this history of the data, usually by the log index at which it began.
+    /// Data of another base is obsolete.
     pub base: u64,
     /// The job that created the first data directory.
     pub seed: String,
@@ -82,8 +83,8 @@ pub struct DatabaseFailoverState {
 pub enum DatabaseFailoverStep {
     /// Begins an election in an epoch above both the current one and `above`.
     Elect { prefer: Option<u32>, needs: RequiredElectionReports, above: u32, why: String },
-    /// Ends the election with these reports, by node.
-    Elected { reports: BTreeMap<u32, WalPosition> },
+    /// Ends the election with these reports, by node. A new base is above `highest_base`.
+    Elected { reports: BTreeMap<u32, WalPosition>, highest_base: u64 },
     /// Replaces the synchronous standbys of `generation`.
     Synchronous { generation: u64, set: BTreeSet<u32> },
     /// The synchronous standbys of `generation` have every commit, and later commits wait for them.
@@ -153,8 +154,10 @@ impl DatabaseFailoverState {
                 self.prefer = *prefer;
                 self.why.clone_from(why);
             }
-            DatabaseFailoverStep::Elected { reports } if is_electing => {
-                return self.choose_winner(reports, index);
+            DatabaseFailoverStep::Elected { reports, highest_base } if is_electing => {
+                // Log indexes repeat if the same backup of the cluster is restored twice.
+                let new_base = index.max(highest_base.saturating_add(1));
+                return self.choose_winner(reports, new_base);
             }
             DatabaseFailoverStep::Synchronous { generation, set } if is_current(generation) => {
                 // The old members stay in `quorum` until the new set is confirmed, because they may
@@ -177,7 +180,7 @@ impl DatabaseFailoverState {
         true
     }
 
-    fn choose_winner(&mut self, reports: &BTreeMap<u32, WalPosition>, index: u64) -> bool {
+    fn choose_winner(&mut self, reports: &BTreeMap<u32, WalPosition>, new_base: u64) -> bool {
         let is_usual = self.needs == RequiredElectionReports::Usual;
         if is_usual && !self.is_decided_by(|node| reports.contains_key(&node)) {
             return false;
@@ -197,7 +200,7 @@ impl DatabaseFailoverState {
         if !is_usual {
             // Timelines cannot identify the losers' data, because an absent instance may have a
             // higher timeline than the winner.
-            self.base = index;
+            self.base = new_base;
         }
         self.primary = Some(winner);
         self.last = winner;
@@ -231,7 +234,7 @@ mod tests {
 
     fn elected(reports: &[(u32, u32, u64)]) -> DatabaseFailoverStep {
         let report = |&(node, timeline, lsn)| (node, WalPosition { timeline, lsn });
-        Elected { reports: reports.iter().map(report).collect() }
+        Elected { reports: reports.iter().map(report).collect(), highest_base: 20 }
     }
 
     #[test]
@@ -278,7 +281,7 @@ mod tests {
             assert!(state.apply_step(&elect(Usual), 9));
             assert_eq!(state.needs, needs);
             assert!(state.apply_step(&elected(&[(13, 2, 1)]), 10));
-            assert_eq!((state.primary, state.base, state.held), (Some(13), 10, false));
+            assert_eq!((state.primary, state.base, state.held), (Some(13), 21, false));
             assert!(state.quorum.is_empty() && state.synchronous.is_empty());
         }
     }

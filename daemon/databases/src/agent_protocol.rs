@@ -114,7 +114,7 @@ pub struct InstanceStatus {
     /// The process id of the postmaster.
     pub pid: Option<u32>,
     pub directory: PathBuf,
-    /// The reason for the role `failed`.
+    /// The reason why the instance has failed, or why it cannot follow its primary.
     pub error: Option<String>,
     /// The free and the total bytes of the disk.
     pub disk_bytes: Option<[u64; 2]>,

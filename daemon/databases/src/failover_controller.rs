@@ -177,5 +177,6 @@ fn end_election(
     let newest = reported.values().map(|status| history(status)).max()?;
     reported.retain(|_, status| history(status) == newest);
     let reports = reported.iter().filter_map(|(node, status)| Some((*node, status.report?)));
-    is_complete.then(|| DatabaseFailoverStep::Elected { reports: reports.collect() })
+    let (highest_base, _) = newest;
+    is_complete.then(|| DatabaseFailoverStep::Elected { reports: reports.collect(), highest_base })
 }

@@ -6,12 +6,12 @@
 use crate::daemon_pipes::AgentDaemonPipes;
 use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
 use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
-use crate::primary_connection::{DataCopyFailure, PrimaryDataCopy, PrimaryReadinessCheck};
+use crate::primary_connection::{PrimaryDataCopy, PrimaryReadinessCheck};
 use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, local_psql};
 use crate::server_log::{ServerLogOffset, append_agent_log};
 use crate::server_process::{PostmasterProcess, send_signal};
-use crate::{server_config, system_user, timeline_files};
+use crate::{crash_recovery, server_config, system_user, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -52,6 +52,7 @@ struct PostgresAgent {
     /// The time since which a server that accepts connections has not answered.
     unanswered_since: Option<Instant>,
     set_aside: (Vec<PathBuf>, Option<Instant>),
+    segment_copy: Option<std::thread::JoinHandle<()>>,
     last_log_line: String,
     started: Instant,
 }
@@ -124,6 +125,7 @@ impl PostgresAgent {
             action_error: None,
             unanswered_since: None,
             set_aside: (Vec::new(), None),
+            segment_copy: None,
             last_log_line: String::new(),
             started: Instant::now(),
             directory,
@@ -177,8 +179,13 @@ impl PostgresAgent {
         }
         let is_done = result.is_ok();
         self.action_error = result.err();
-        if !is_done {
-            self.rules.note_failure(self.milliseconds_at(Instant::now()));
+        let now_ms = self.milliseconds_at(Instant::now());
+        match action {
+            _ if is_done => {}
+            PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_) => {
+                self.rules.note_copy_failure(now_ms);
+            }
+            _ => self.rules.note_failure(now_ms),
         }
         is_done
     }
@@ -285,6 +292,9 @@ impl PostgresAgent {
             let logged = known.or_else(|| self.log_offset.last_error(&self.directory.logs));
             logged.unwrap_or_else(|| "PostgreSQL ended without an error message".to_owned())
         });
+        let copy_error =
+            self.action_error.clone().filter(|_| status.role == InstanceRole::Rebuilding);
+        let error = error.or(copy_error).or(status.error.clone());
         let (_, scanned) = self.set_aside;
         if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
             let found = self.directory.set_aside_directories();
@@ -323,6 +333,10 @@ impl PostgresAgent {
                 server_config::write_access_files(&self.directory, &self.system_user)?;
                 self.configure(input, settings.clone())?;
                 self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
+                // Data that was found stale must not add WAL to a timeline that has gone on.
+                if self.rules.metadata.raft_id != 0 {
+                    crash_recovery::run_if_crashed(&self.directory, &self.programs, pipes);
+                }
                 self.server.start_as_standby(&self.directory, &self.programs, input)
             }
             PostgresAgentAction::StopFast => {
@@ -351,7 +365,13 @@ impl PostgresAgent {
                 Ok(())
             }
             PostgresAgentAction::Checkpoint { generation } => {
-                timeline_files::link_partial_segments(&self.directory.data);
+                if self.segment_copy.is_none() {
+                    // The copy takes a moment, and the database need not wait for it.
+                    let data = self.directory.data.clone();
+                    self.segment_copy = Some(std::thread::spawn(move || {
+                        timeline_files::copy_partial_segments(&data);
+                    }));
+                }
                 self.start_checkpoint(*generation, input)
             }
             PostgresAgentAction::Rewind => {
@@ -421,7 +441,9 @@ impl PostgresAgent {
 
     fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
         self.close_sessions();
-        self.server.stop(is_fast, &mut || pipes.pause())
+        let stopped = self.server.stop(is_fast, &mut || pipes.pause());
+        let _ = self.segment_copy.take().map(std::thread::JoinHandle::join);
+        stopped
     }
 
     fn rebuild(
@@ -433,7 +455,7 @@ impl PostgresAgent {
         self.stop_server(false, pipes)?;
         let copy = self.data_copy(input).base_backup(pipes);
         let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
-            && copy.as_ref().is_err_and(DataCopyFailure::is_disk_full);
+            && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
         let copy = copy.map_err(|failure| failure.message);
         if copy.is_err() && !needs_room {
             return copy.map(drop);

@@ -6,6 +6,7 @@
 //! and no cluster key. Errors are returned as text for the operator.
 
 mod agent;
+mod crash_recovery;
 mod create_instance;
 mod daemon_pipes;
 mod disk_monitor;

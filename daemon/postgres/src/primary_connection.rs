@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const FULL_DISK_FREE_BYTES: u64 = 64 << 20;
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 fn connection_to_primary(
@@ -76,19 +77,16 @@ pub(crate) struct DataCopyFailure {
     pub message: String,
     /// The program's error output. Empty if it did not run.
     printed: String,
+    pub is_own_disk_full: bool,
 }
 
 impl From<String> for DataCopyFailure {
     fn from(message: String) -> DataCopyFailure {
-        DataCopyFailure { message, printed: String::new() }
+        DataCopyFailure { message, printed: String::new(), is_own_disk_full: false }
     }
 }
 
 impl DataCopyFailure {
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.printed.contains("No space left on device")
-    }
-
     /// Whether `pg_rewind` ended before its first write. `--progress` announces that write.
     pub(crate) fn left_data_intact(&self) -> bool {
         !self.printed.contains("need to copy")
@@ -120,7 +118,7 @@ impl PrimaryDataCopy<'_> {
         let copy = self.directory.root.join("data.new");
         remove_tree(&copy)?;
         let mut command = self.programs.command("pg_basebackup");
-        command.arg("--pgdata").arg(&copy);
+        command.arg("--pgdata").arg(&copy).arg("--no-clean");
         command.args([
             "--checkpoint=fast",
             "--wal-method=stream",
@@ -178,7 +176,11 @@ impl PrimaryDataCopy<'_> {
             return Ok(());
         }
         let error = server_log::last_error_line(&printed).unwrap_or_else(|| status.to_string());
-        Err(DataCopyFailure { message: format!("{name}: {error}"), printed })
+        // The message alone may be about the primary's disk.
+        let own_disk = crate::disk_monitor::free_and_total_bytes(&self.directory.root);
+        let is_own_disk_full = printed.contains("No space left on device")
+            && own_disk.is_some_and(|[free, _]| free < FULL_DISK_FREE_BYTES);
+        Err(DataCopyFailure { message: format!("{name}: {error}"), printed, is_own_disk_full })
     }
 }
 

@@ -62,14 +62,23 @@ pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Res
 
 /// Gives the last segment of the old timeline its plain name back. A promotion renames it to
 /// `.partial`, but a standby two timelines behind is served from that file.
-pub(crate) fn link_partial_segments(data: &Path) {
+pub(crate) fn copy_partial_segments(data: &Path) {
     let wal = data.join("pg_wal");
     for entry in fs::read_dir(&wal).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let Some(segment) = name.strip_suffix(".partial") else { continue };
-        // The segment is incomplete, so it must not be archived under this name. After an error,
-        // such a standby is rebuilt.
-        let done = fs::File::create(wal.join(format!("archive_status/{segment}.done")));
-        let _ = done.and_then(|_| fs::hard_link(entry.path(), wal.join(segment)));
+        let segment = name.strip_suffix(".partial").filter(|name| !wal.join(name).exists());
+        // After an error, such a standby is rebuilt.
+        let _ = segment.map(|segment| copy_segment(&entry.path(), &wal, segment));
     }
+}
+
+/// A hard link would be cheaper. But PostgreSQL reuses old segments by renaming them, so two future
+/// segments would share one file.
+fn copy_segment(partial: &Path, wal: &Path, segment: &str) -> std::io::Result<()> {
+    let temporary = wal.join("xlogtemp.agent");
+    fs::copy(partial, &temporary)?;
+    // The segment is incomplete, so it must not be archived under this name.
+    fs::File::create(wal.join(format!("archive_status/{segment}.done")))?;
+    fs::File::open(&temporary)?.sync_all()?;
+    fs::rename(&temporary, wal.join(segment))
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tiebeam_databases::node_requests::{
     DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
@@ -41,6 +42,7 @@ pub(crate) fn run_request() -> Result<(), String> {
         },
         VolumeOperation::Inspect { ports } => {
             check_disk_path(&disk, &user)?;
+            check_is_not_foreign(&disk.join(volume), &user)?;
             print_json(&inspect(&input, &disk, ports))
         }
         VolumeOperation::CheckParameters { version, parameters } => print_json(
@@ -76,6 +78,7 @@ fn stop_instance(directory: &InstanceDirectory) -> Result<(), String> {
 
 fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
     for path in [disk.join(SOCKETS), disk.join(volume)] {
+        check_is_not_foreign(&path, user)?;
         match fs::create_dir(&path) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 return Err(cannot("create", &path)(error));
@@ -86,6 +89,21 @@ fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
         }
     }
     durable_file::sync_folder(disk).map_err(cannot("sync", disk))
+}
+
+/// Refuses a directory that another service uses, because the database's user would get it.
+fn check_is_not_foreign(path: &Path, user: &User) -> Result<(), String> {
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
+    let is_unused = || {
+        let is_lost_and_found = |entry: fs::DirEntry| entry.file_name() == "lost+found";
+        let is_empty = fs::read_dir(path).is_ok_and(|all| all.flatten().all(is_lost_and_found));
+        found.uid() == 0 && found.is_dir() && is_empty
+    };
+    if found.uid() == user.uid.as_raw() || is_unused() {
+        return Ok(());
+    }
+    let path = path.display();
+    Err(format!("{path} exists, and does not belong to {}: take another name or disk", user.name))
 }
 
 fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {

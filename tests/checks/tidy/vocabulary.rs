@@ -18,7 +18,7 @@ const PRIVATE_WORDS: [(&str, &str); 9] = [
 ];
 
 /// Maximum number of `let (a, b) = (x, y)` statements in all Rust sources. It may only decrease.
-const TUPLE_LETS_MAX: usize = 730;
+const TUPLE_LETS_MAX: usize = 75;
 
 /// Directories that must not contain any of the dense forms.
 const STRICT_FOLDERS: [&str; 2] = ["daemon/jobs/src/devices/", "daemon/jobs/src/firmware/"];

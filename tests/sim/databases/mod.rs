@@ -1,6 +1,7 @@
 //! Simulates a database under random faults. State, the master's controller and the agents' rules
 //! are the product's. PostgreSQL is a model, and raft is a log that each node applies with a delay.
 
+mod agent_driver;
 mod faults;
 mod postgres_model;
 mod weakened_rules;

@@ -53,10 +53,10 @@ impl WeakenedRule {
             (WeakenedRule::OneStandbyDecidesAnElection, Confirmed { .. }) => {
                 after.quorum = after.quorum.iter().take(1).copied().collect();
             }
-            (WeakenedRule::PositionsAreNotCompared, Elected { reports }) => {
+            (WeakenedRule::PositionsAreNotCompared, Elected { reports, .. }) => {
                 elect_by(reports, before, after, |_| 0);
             }
-            (WeakenedRule::TimelinesAreNotCompared, Elected { reports }) => {
+            (WeakenedRule::TimelinesAreNotCompared, Elected { reports, .. }) => {
                 elect_by(reports, before, after, |position| position.lsn);
             }
             (WeakenedRule::OldPrimaryStaysOutOfQuorum, Elected { .. }) => {
@@ -135,6 +135,9 @@ fn elect_by(
         reports.iter().map(|(node, at)| (*node, WalPosition { timeline: 0, lsn: rank(at) }));
     let base = after.base;
     *after = before.clone();
-    after.apply_step(&DatabaseFailoverStep::Elected { reports: ranked.collect() }, base);
+    after.apply_step(
+        &DatabaseFailoverStep::Elected { reports: ranked.collect(), highest_base: 0 },
+        base,
+    );
     after.fork = reports[&after.last];
 }

@@ -13,8 +13,7 @@ use tiebeam_databases::agent_protocol::{
     InstanceSpec, InstanceStatus, ObservedInstance, ObservedInstances,
 };
 use tiebeam_databases::agent_rules::observation::{
-    ConnectedStandby, InstanceObservation, PostgresAgentAction, PostgresServerState,
-    ReadyPrimaryCheck, ReplicationSettings, RequestedCheckpoint,
+    ConnectedStandby, ReadyPrimaryCheck, ReplicationSettings, RequestedCheckpoint,
 };
 use tiebeam_databases::agent_rules::{InstanceMetadata, PostgresAgentRules};
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
@@ -28,14 +27,14 @@ const TICK_MS: u64 = 100;
 /// An agent's process.
 #[derive(Default)]
 pub struct ModelAgent {
-    rules: PostgresAgentRules,
-    spec: InstanceSpec,
-    spec_received_ms: u64,
-    checkpoint: Option<RequestedCheckpoint>,
-    ready_primary: Option<ReadyPrimaryCheck>,
+    pub rules: PostgresAgentRules,
+    pub spec: InstanceSpec,
+    pub spec_received_ms: u64,
+    pub checkpoint: Option<RequestedCheckpoint>,
+    pub ready_primary: Option<ReadyPrimaryCheck>,
     /// A rewind or rebuild under way: the copy, its spec, and when it is complete.
-    copy: Option<(Wal, InstanceSpec, u64)>,
-    status: Option<InstanceStatus>,
+    pub copy: Option<(Wal, InstanceSpec, u64)>,
+    pub status: Option<InstanceStatus>,
 }
 
 #[derive(Default)]
@@ -51,6 +50,7 @@ pub struct ModelNode {
     pub metadata: InstanceMetadata,
     pub wal: Option<Wal>,
     pub has_seed: bool,
+    pub was_primary: bool,
     pub written: ReplicationSettings,
     pub server: Option<ModelServer>,
 }
@@ -75,7 +75,7 @@ pub struct DatabaseWorld {
     acknowledged: Vec<(usize, WalRecord)>,
     /// The base whose commits count. `force` gives up those of the base before it.
     live_base: u64,
-    next_id: u64,
+    pub next_id: u64,
     pub counts: BTreeMap<&'static str, u64>,
     pub trace: Vec<String>,
 }
@@ -186,7 +186,7 @@ impl DatabaseWorld {
         self.nodes[node as usize].paused_until <= self.now_ms
     }
 
-    fn are_connected(&self, one: u32, other: u32) -> bool {
+    pub fn are_connected(&self, one: u32, other: u32) -> bool {
         let is_open =
             |from: u32, to: u32| self.cut_until[from as usize][to as usize] <= self.now_ms;
         is_open(one, other) && is_open(other, one) && self.is_awake(one) && self.is_awake(other)
@@ -377,129 +377,6 @@ impl DatabaseWorld {
             return Err(format!("invariant C: {id} confirms to the primary of {}", upstream.epoch));
         }
         Ok(())
-    }
-
-    /// The WAL of the epoch's primary, if a standby can reach it and copy from it.
-    fn ready_primary_wal(&self, id: u32, spec: &InstanceSpec) -> Option<&Wal> {
-        let primary = spec.failover.primary.filter(|primary| self.are_connected(id, *primary))?;
-        let node = &self.nodes[primary as usize];
-        node.server.as_ref().filter(|server| server.is_primary)?;
-        node.wal.as_ref().filter(|wal| wal[wal.len() - 1].timeline == spec.failover.epoch)
-    }
-
-    fn run_agent(&mut self, id: u32) {
-        let Some(mut agent) = self.nodes[id as usize].agent.take() else { return };
-        let node = &mut self.nodes[id as usize];
-        if let Some((wal, spec, _)) = agent.copy.take_if(|(.., until)| *until <= self.now_ms) {
-            node.wal = Some(wal);
-            agent.rules.note_copy_finished(&spec);
-            node.metadata = agent.rules.metadata.clone();
-        }
-        if agent.copy.is_none() && !self.dice.one_in(4) {
-            let seen = self.observe(id, &mut agent);
-            let action = agent.rules.next_action(&agent.spec, &seen);
-            self.nodes[id as usize].metadata = agent.rules.metadata.clone();
-            agent.status = Some(agent.rules.status(&agent.spec, &seen));
-            if agent.rules.needs_primary_check
-                && let Some(wal) = self.ready_primary_wal(id, &agent.spec)
-            {
-                let epoch = agent.spec.failover.epoch;
-                let flushed_lsn = wal.len() as u64;
-                agent.ready_primary =
-                    Some(ReadyPrimaryCheck { epoch, flushed_lsn, checked_ms: self.now_ms });
-            }
-            action.into_iter().for_each(|action| self.perform(id, &mut agent, action));
-        }
-        self.nodes[id as usize].agent = Some(agent);
-    }
-
-    fn observe(&mut self, id: u32, agent: &mut ModelAgent) -> InstanceObservation {
-        let node = &mut self.nodes[id as usize];
-        match (&mut agent.checkpoint, &mut node.server) {
-            (Some(checkpoint), Some(server)) if !checkpoint.is_done && self.dice.one_in(3) => {
-                server.run_checkpointer();
-                checkpoint.is_done = true;
-            }
-            (checkpoint, None) => *checkpoint = None,
-            _ => {}
-        }
-        let server = match (&node.server, &node.wal) {
-            (Some(server), Some(wal)) if server.accepts_connections => {
-                PostgresServerState::Available(server.poll(wal, &node.written))
-            }
-            (Some(_), _) => PostgresServerState::Unavailable { progress: 0 },
-            (None, _) => PostgresServerState::Stopped,
-        };
-        let mut seen = InstanceObservation {
-            now_ms: self.now_ms,
-            spec_received_ms: agent.spec_received_ms,
-            has_data_directory: node.wal.is_some(),
-            has_seed_directory: node.has_seed,
-            server,
-            settings: node.written.clone(),
-            checkpoint: agent.checkpoint,
-            ready_primary: agent.ready_primary,
-            ..InstanceObservation::default()
-        };
-        self.weakened.into_iter().for_each(|rule| rule.falsify_observation(&agent.spec, &mut seen));
-        seen
-    }
-
-    fn perform(&mut self, id: u32, agent: &mut ModelAgent, action: PostgresAgentAction) {
-        self.note(format!("node {id} in epoch {}: {action:?}", agent.spec.failover.epoch));
-        let node = &mut self.nodes[id as usize];
-        match action {
-            PostgresAgentAction::InstallSeed => {
-                node.wal = Some(vec![WalRecord { timeline: 1, id: 0 }]);
-                node.has_seed = false;
-            }
-            PostgresAgentAction::Start(settings) => {
-                let length = node.wal.as_ref().expect("data to start on").len();
-                let replayed = length.saturating_sub(self.dice.random_below(30) as usize).max(1);
-                let loaded = settings.clone();
-                let server = ModelServer { loaded, replayed, ..ModelServer::default() };
-                node.server = Some(ModelServer { commits_wait: true, ..server });
-                node.written = settings;
-            }
-            PostgresAgentAction::StopFast
-            | PostgresAgentAction::StopImmediately
-            | PostgresAgentAction::RemoveTimelinesAbove(_) => node.server = None,
-            PostgresAgentAction::Configure(settings) => node.written = settings,
-            PostgresAgentAction::StopWalReceiver => {
-                node.server.iter_mut().for_each(|server| server.receiver = None);
-            }
-            PostgresAgentAction::Promote { epoch, .. } => {
-                let server = node.server.as_mut().expect("a server to promote");
-                server.is_primary = true;
-                server.base = node.metadata.base;
-                server.receiver = None;
-                let record = WalRecord { timeline: epoch, id: self.next_id };
-                node.wal.iter_mut().for_each(|wal| wal.push(record));
-                self.next_id += 1;
-            }
-            PostgresAgentAction::SetSuperuserPassword => {
-                agent.rules.metadata.has_superuser_password = true;
-            }
-            PostgresAgentAction::Checkpoint { generation } => {
-                agent.checkpoint = Some(RequestedCheckpoint { generation, is_done: false });
-            }
-            PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_) => {
-                assert!(node.server.is_none(), "a running server is overwritten");
-                let until = self.now_ms + self.dice.random_below(3000);
-                match self.ready_primary_wal(id, &agent.spec) {
-                    Some(wal) => agent.copy = Some((wal.clone(), agent.spec.clone(), until)),
-                    None if action == PostgresAgentAction::Rewind => {
-                        agent.rules.note_rewind_not_begun();
-                    }
-                    None => agent.rules.note_failure(self.now_ms),
-                }
-                self.count(if action == PostgresAgentAction::Rewind {
-                    "rewind"
-                } else {
-                    "rebuild"
-                });
-            }
-        }
     }
 
     /// The nodes whose data directories are complete.

@@ -1,5 +1,6 @@
 """The jobs on volumes and databases: good and bad input, rights, results and secrets."""
 
+import os
 import socket
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import psycopg
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, wait_for
+from lab.cluster import PASSWORD, lacking, wait_for
 from lab.databases import Database, processes_in
 
 VOLUME = {"name": "v", "type": "data", "disk": "disk1", "size": "1 GiB", "nodes": [11, 12]}
@@ -127,6 +128,16 @@ def test_a_node_that_is_offline_or_lacks_postgresql_or_a_usable_disk_is_named(si
     node.settings = own
     node.start()
     assert snapshot(site) == before
+
+
+def test_a_volume_does_not_take_over_the_directory_of_another_service(site, cluster):
+    if os.geteuid():
+        lacking("root, whose files the database's user does not own")
+    foreign = site.disk(site.nodes[0]) / "mail"
+    (foreign / "spool").mkdir(parents=True)
+    words = refusal(cluster, "st_volume_create", VOLUME | {"name": "mail"})
+    assert f"n11: {foreign} exists, and does not belong to postgres" in words
+    assert foreign.owner() == "root"
 
 
 def test_a_database_that_cannot_start_leaves_nothing(site, cluster):

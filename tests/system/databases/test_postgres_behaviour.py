@@ -39,6 +39,15 @@ def paused(pids):
         send(pids, signal.SIGCONT)
 
 
+def as_superuser(database, node, statement):
+    """Runs a statement over the socket, as the manual describes."""
+    sockets = database.site.disk(node) / "run"
+    argv = [postgres_programs() / "psql", "-h", sockets, "-p", str(database.port), "-U", "tiebeam"]
+    owner = {"user": sockets.stat().st_uid} if os.geteuid() == 0 else {}
+    argv += [database.name, "-c", statement]
+    subprocess.run(argv, cwd="/", check=True, timeout=PATIENCE, **owner)
+
+
 def rebuilds(database):
     return [database.agent_log(node).count("Rebuild") for node in database.site.nodes]
 
@@ -166,3 +175,27 @@ def test_only_a_commit_that_wrote_wal_waits_for_a_standby(waiting):
     with waiting.connect() as session:
         assert not run_until_cancelled(session, "select pg_current_xact_id()", 30)
         assert run_until_cancelled(session, "select pg_logical_emit_message(true, 'a', '')", 1)
+
+
+def test_a_crash_inside_a_transaction_with_many_subtransactions_ends_in_a_primary(site):
+    node = site.nodes[0]
+    database = site.create("nested", nodes=[node], redundancy=1)
+    database.sql("insert into numbers values (0)")
+    with database.connect() as session, contextlib.suppress(psycopg.OperationalError):
+        session.execute("begin")
+        for number in range(1, 100):
+            session.execute(f"savepoint s; insert into numbers values ({number})")
+        as_superuser(database, node, "checkpoint")
+        send(database.processes(node), signal.SIGKILL)
+        session.execute("select 1")
+    database.wait("a new epoch", lambda info: info["instances"][0]["timeline"] == 3)
+    database.primary()
+    assert database.numbers() == {0}
+
+
+def test_no_wal_file_has_two_names_that_postgresql_could_both_reuse(database):
+    database.exec("db_failover").check()
+    wal = database.folder(database.wait_complete()[0]) / "data/pg_wal"
+    partial = max(wal.glob("*.partial"))
+    wait_for("the segment has its plain name", partial.with_suffix("").exists)
+    assert partial.stat().st_nlink == 1

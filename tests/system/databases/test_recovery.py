@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from lab.cluster import PATIENCE, program, wait_for
-from lab.databases import send
+from lab.databases import postgres_programs, send
 
 
 def outage(database, *texts):
@@ -152,3 +152,33 @@ def test_a_restore_without_keys_gives_the_superuser_a_new_password(make_site, tm
     database.exec("db_failover").check()
     database.wait_complete()
     wait_for("the standby is rebuilt", lambda: database.numbers(second) == {1})
+
+
+def test_a_standby_whose_rewind_could_not_begin_can_still_be_elected(make_site):
+    """The primary dies at the moment at which its only standby starts `pg_rewind`."""
+
+    def wrap_rewind(site, _):
+        programs = site.disks / "bin"
+        programs.mkdir(mode=0o755)
+        for real in postgres_programs().iterdir():
+            if real.name != "pg_rewind":
+                (programs / real.name).symlink_to(real)
+        wait = f"until [ -e {site.disks}/go ]; do sleep 0.1; done"
+        script = f'#!/bin/sh\n{wait}\nexec {postgres_programs()}/pg_rewind "$@"\n'
+        (programs / "pg_rewind").write_text(script)
+        (programs / "pg_rewind").chmod(0o755)
+        for node in site.nodes:
+            node.settings["databases.programs"] = programs
+
+    site = make_site(prepare=wrap_rewind)
+    database = site.create(nodes=site.nodes[:2], strict=True)
+    first, second = database.wait_complete()
+    database.sql("insert into numbers values (1)")
+    send(database.processes(first), signal.SIGKILL)
+    wait_for("a rewind", lambda: database.instance(first)["role"] == "rebuilding")
+    site.kill_node(second)
+    (site.disks / "go").touch()
+    database.wait("the first node wins", lambda info: info["primary"] == first.name)
+    site.start_nodes()
+    database.wait_complete()
+    assert database.numbers() == {1}

@@ -27,6 +27,10 @@ const STEADY_STREAM_MS: u64 = 1_000;
 const RETRY_DELAY_MIN_MS: u64 = 2_000;
 const RETRY_DELAY_MAX_MS: u64 = 60_000;
 
+fn retry_delay_ms(failures: u32) -> u64 {
+    (RETRY_DELAY_MIN_MS << failures.min(5)).min(RETRY_DELAY_MAX_MS)
+}
+
 /// The durable record of an instance, stored beside its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -87,6 +91,8 @@ struct AgentEpochProgress {
     needs_rewind: bool,
     has_rewind_failed: bool,
     needs_rebuild: bool,
+    copy_failures: u32,
+    copy_retry_at_ms: u64,
     /// Whether the instance was rebuilt, and has not streamed since.
     is_rebuild_unproven: bool,
     /// The primary's position that data of another member must reach to be trusted.
@@ -165,10 +171,15 @@ impl PostgresAgentRules {
         self.streaming_since_ms.is_some_and(|since_ms| seen.now_ms - since_ms >= STEADY_STREAM_MS)
     }
 
-    /// Delays the next start or copy, because the server crashed or an action failed.
+    /// Delays the next rewind or rebuild. The instance has not failed, and can still report.
+    pub fn note_copy_failure(&mut self, now_ms: u64) {
+        self.in_epoch.copy_retry_at_ms = now_ms + retry_delay_ms(self.in_epoch.copy_failures);
+        self.in_epoch.copy_failures += 1;
+    }
+
+    /// Delays the next start, because the server crashed or an action failed.
     pub fn note_failure(&mut self, now_ms: u64) {
-        let delay_ms = RETRY_DELAY_MIN_MS << self.failures.min(5);
-        self.retry_at_ms = now_ms + delay_ms.min(RETRY_DELAY_MAX_MS);
+        self.retry_at_ms = now_ms + retry_delay_ms(self.failures);
         self.failures += 1;
         self.expects_server = false;
     }
@@ -323,6 +334,9 @@ impl PostgresAgentRules {
             _ if seen.has_disk_failed || seen.is_server_hung => InstanceRole::Failed,
             Some(poll) if !poll.in_recovery => InstanceRole::Primary,
             Some(poll) if poll.is_streaming => InstanceRole::Standby,
+            None if self.in_epoch.copy_failures > 0 && seen.is_stopped() => {
+                InstanceRole::Rebuilding
+            }
             None if self.failures > 0 && seen.is_stopped() => InstanceRole::Failed,
             None if seen.is_stopped() && spec.failover.held => InstanceRole::Stopped,
             _ => InstanceRole::Starting,
@@ -347,6 +361,7 @@ impl PostgresAgentRules {
             confirmed: self.in_epoch.confirmed,
             is_open: primary.is_some_and(|poll| poll.has_loaded_settings && seen.settings.is_open),
             standbys: lags.collect(),
+            error: self.stall_error(spec, seen),
             timeline: seen.poll().map(|poll| poll.position.timeline),
             ..InstanceStatus::default()
         }

@@ -12,6 +12,8 @@ use tiebeam_core::database_failover::{RequiredElectionReports, WalPosition};
 const IDLE_CONFIRMATION_MS: u64 = 300;
 /// A standby that neither streams nor replays for this long, beside a ready primary, is rebuilt.
 const STALL_TIMEOUT_MS: u64 = 30_000;
+/// The timeout for a copy that has never streamed. A second copy seldom helps.
+const FRESH_COPY_STALL_TIMEOUT_MS: u64 = 600_000;
 /// A check of the primary is repeated after this time, and is void after twice this time.
 const PRIMARY_CHECK_EVERY_MS: u64 = 2_000;
 
@@ -160,8 +162,7 @@ impl PostgresAgentRules {
         let unchanged = before.filter(|(last, _)| *last == progress);
         let (_, since_ms) = unchanged.unwrap_or((progress, seen.now_ms));
         self.in_epoch.stalled_since = Some((progress, since_ms));
-        // A second copy would not help if a fresh one does not stream either.
-        if seen.now_ms - since_ms < PRIMARY_CHECK_EVERY_MS || self.in_epoch.is_rebuild_unproven {
+        if seen.now_ms - since_ms < PRIMARY_CHECK_EVERY_MS {
             return false;
         }
         if self.ready_primary(spec, seen).is_none() {
@@ -169,7 +170,21 @@ impl PostgresAgentRules {
             return false;
         }
         let ready_since_ms = *self.in_epoch.primary_ready_since_ms.get_or_insert(seen.now_ms);
-        seen.now_ms - since_ms.max(ready_since_ms) >= STALL_TIMEOUT_MS
+        let is_fresh_copy = self.in_epoch.is_rebuild_unproven;
+        let timeout_ms = if is_fresh_copy { FRESH_COPY_STALL_TIMEOUT_MS } else { STALL_TIMEOUT_MS };
+        seen.now_ms - since_ms.max(ready_since_ms) >= timeout_ms
+    }
+
+    /// The error of a standby that has neither streamed nor replayed for too long.
+    pub(super) fn stall_error(
+        &self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<String> {
+        let (_, since_ms) = self.in_epoch.stalled_since.filter(|_| spec.running)?;
+        let text = "it gets no WAL from the primary; check the port, and PostgreSQL's log";
+        let is_stalled = !self.in_epoch.needs_rebuild && seen.now_ms - since_ms >= STALL_TIMEOUT_MS;
+        is_stalled.then(|| text.to_owned())
     }
 
     fn copy_from_primary(
@@ -185,7 +200,7 @@ impl PostgresAgentRules {
         if !seen.is_stopped() && (is_primary_ready || self.in_epoch.needs_rebuild) {
             return Some(PostgresAgentAction::StopFast);
         }
-        if !is_primary_ready || seen.now_ms < self.retry_at_ms {
+        if !is_primary_ready || seen.now_ms < self.in_epoch.copy_retry_at_ms {
             return None;
         }
         if !self.in_epoch.needs_rebuild {

@@ -124,7 +124,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     }
     let seeded = DatabaseFailoverStep::Seeded { node: first, timeline: 1, job: run.job_id() };
     lookup_and_wait::propose_step(&run, id, 0, seeded).await?;
-    let health = lookup_and_wait::wait_until(&run, id, "come up", |h| Ok(is_complete(h))).await?;
+    let health = wait_for_instances(&run, id).await?;
     if run.param("password").is_none() {
         run.derive_output_secret("password", ADMIN_PURPOSE, id);
     }
@@ -146,6 +146,20 @@ async fn create_directories(
         requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
     }
     requester.run_command("initdb", first, VolumeOperation::CreateInstance(options)).await
+}
+
+/// A database that takes writes counts as created even without its standbys, because only a job
+/// that succeeds shows the password.
+async fn wait_for_instances(run: &Run, id: &str) -> Result<DatabaseHealth, JobError> {
+    let waited = lookup_and_wait::wait_until(run, id, "come up", |now| Ok(is_complete(now))).await;
+    let Err(JobError::Timeout(why)) = waited else { return waited };
+    let health = lookup_and_wait::current_health(run, id).await?;
+    if health.run_state() != DatabaseRunState::Running {
+        return Err(JobError::Timeout(format!("{why}. To begin again, use db_stop and db_delete")));
+    }
+    let problems = health.problems(&run.state()).join(". ");
+    run.warn(format!("not all standbys have caught up: {problems}"));
+    Ok(health)
 }
 
 fn is_complete(health: &DatabaseHealth) -> bool {

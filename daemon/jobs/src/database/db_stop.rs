@@ -12,9 +12,9 @@ pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_stop",
         summary: "Stop a database",
-        description: "Stops the primary and then the standbys, which ends all sessions. An \
-            offline node causes a warning, unless its instance could still acknowledge commits. \
-            Then the job waits for it.",
+        description: "Stops the primary and then the standbys, which ends all sessions and \
+            empties unlogged tables. An offline node causes a warning, unless its instance could \
+            still acknowledge commits. Then the job waits for it.",
         params: &[
             DB_NAME,
             TIMEOUT,

@@ -1,0 +1,46 @@
+//! Finishes the crash recovery of a former primary, before it starts as a standby.
+//!
+//! A standby accepts no connection while its WAL ends inside a transaction with more than 64
+//! subtransactions, so it could never report. Crash recovery ends with a shutdown checkpoint, which
+//! closes all transactions. It writes only to the instance's own timeline.
+
+use crate::daemon_pipes::AgentDaemonPipes;
+use crate::instance_directory::InstanceDirectory;
+use crate::programs::{PostgresPrograms, run_to_end};
+use crate::server_config;
+
+/// The states in `pg_controldata` of a server that was a primary when it ended uncleanly.
+const CRASHED_STATES: [&str; 3] = ["in production", "in crash recovery", "shutting down"];
+
+fn has_crashed_as_primary(directory: &InstanceDirectory, programs: &PostgresPrograms) -> bool {
+    // A standby, and a fresh copy of a primary, can show the same states.
+    if ["standby.signal", "backup_label"].iter().any(|name| directory.data.join(name).exists()) {
+        return false;
+    }
+    let control = run_to_end(programs.command("pg_controldata").arg(&directory.data), "");
+    let control = control.unwrap_or_default();
+    let state = control.lines().find_map(|line| line.strip_prefix("Database cluster state:"));
+    state.is_some_and(|state| CRASHED_STATES.contains(&state.trim()))
+}
+
+/// Runs the stopped server once without any connection. If that fails, the start as a standby
+/// replays the WAL, and shows the error if there is one.
+pub(crate) fn run_if_crashed(
+    directory: &InstanceDirectory,
+    programs: &PostgresPrograms,
+    pipes: &mut AgentDaemonPipes,
+) {
+    if !has_crashed_as_primary(directory, programs) {
+        return;
+    }
+    let _ = std::fs::remove_file(directory.data.join("postmaster.pid"));
+    let mut command = programs.command("postgres");
+    command.arg("--single").arg("-D").arg(&directory.data);
+    command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
+    // The checkpoint must not remove the WAL that `pg_rewind` reads.
+    command.args([&format!("--wal_keep_size={}", i32::MAX), "postgres"]);
+    let Ok(mut server) = command.spawn() else { return };
+    while matches!(server.try_wait(), Ok(None)) {
+        pipes.pause();
+    }
+}
