@@ -27,7 +27,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use tiebeam_proto::{canonical, limits::CONFIG_LIMITS};
 
-/// The maximum number of children that a map hashes without buckets.
+/// A map with at most this many children gets its digest in one pass. A larger map is split into
+/// buckets, each with its own digest.
 pub const NARROW_MAX: usize = 64;
 
 /// The key of the JSON object that represents a sealed secret: `{"$sealed": [text, digest]}`.

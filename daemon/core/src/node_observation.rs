@@ -18,14 +18,14 @@ pub struct AuditObservationBatch {
     pub node: u32,
     /// The name of the spool file.
     pub file: String,
-    pub rows: Vec<AuditObservationRow>,
+    pub rows: Vec<SpooledObservation>,
     /// The node's clock when it sent the rows.
     pub sent: Time,
 }
 
 /// A numbered observation in a node's spool file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AuditObservationRow {
+pub struct SpooledObservation {
     /// The row's number, which increases within a file.
     pub number: u64,
     /// The node's applied index at the time of the observation.

@@ -319,7 +319,7 @@ pub struct FinishJobProposal {
 
 /// Moves finished jobs to the stage `committed`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommitJobsProposal {
+pub struct MarkJobsCommittedProposal {
     /// Sequence numbers of the jobs.
     pub jobs: Vec<u64>,
     /// The time at which all awaited members had applied the change, or the wait for them ended.
@@ -373,7 +373,7 @@ bodies! {
     /// A job with `ExecutionMode::Long` finished.
     Finish(Box<FinishJobProposal>) = 6,
     /// The master has finished waiting for the members to apply these jobs' changes.
-    Committed(CommitJobsProposal) = 7,
+    Committed(MarkJobsCommittedProposal) = 7,
     /// A request to stop a job.
     Cancel(CancelJobProposal) = 8,
     /// Access records, such as logins and denied calls.

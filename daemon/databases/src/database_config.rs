@@ -26,7 +26,7 @@ pub struct DataVolumeConfig {
     pub nodes: Vec<u32>,
     /// From 2 on, each commit waits for one standby.
     pub redundancy: u32,
-    /// A user id and a group id, which are only recorded.
+    /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
     pub owner: [u32; 2],
 }
 
@@ -51,7 +51,7 @@ pub struct DatabaseConfig {
     pub reserve: Vec<u32>,
     /// PostgreSQL's parameters.
     pub parameters: BTreeMap<String, String>,
-    /// A user id and a group id, which are only recorded.
+    /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
     pub owner: [u32; 2],
     /// Seconds for which an active node may be offline before a reserve should replace it.
     pub volume_move_delay: u64,

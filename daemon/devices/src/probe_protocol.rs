@@ -59,7 +59,7 @@ pub struct DevicePollRequest {
     pub targets: Vec<(ProbeTarget, Vec<DeviceCheck>)>,
     /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
-    /// The site programs that the checks refer to.
+    /// The administrator's own programs that the checks run.
     pub programs: BTreeMap<String, SiteProgram>,
     /// The timeout in seconds for the entire probe request.
     pub timeout_s: u64,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::ConfigPropagationStatus;
 use tiebeam_core::raft_proposal::{
-    Body, CancelJobProposal, CommitJobsProposal, ScheduleJobProposal,
+    Body, CancelJobProposal, MarkJobsCommittedProposal, ScheduleJobProposal,
 };
 use tiebeam_proto::time::Time;
 
@@ -67,7 +67,12 @@ impl SchedulerAction {
             }
             SchedulerAction::MarkCommitted { jobs, status: parted } => {
                 let ConfigPropagationStatus { applied, pending } = parted.clone();
-                Body::Committed(CommitJobsProposal { jobs: jobs.clone(), time, applied, pending })
+                Body::Committed(MarkJobsCommittedProposal {
+                    jobs: jobs.clone(),
+                    time,
+                    applied,
+                    pending,
+                })
             }
         })
     }

@@ -146,6 +146,6 @@ mod tests {
         for job in crate::JOBS {
             assert!(!is_reserved_job_name(job.declaration.name), "{}", job.declaration.name);
         }
-        assert!(is_reserved_job_name("st_volume_create") && !is_reserved_job_name("no_such_job"));
+        assert!(is_reserved_job_name("st_volume_enlarge") && !is_reserved_job_name("no_such_job"));
     }
 }

@@ -46,6 +46,9 @@ const PREPARE_POLL: &str = "PREPARE poll AS
         FROM pg_stat_replication WHERE pid <> pg_backend_pid()));
     SET plan_cache_mode = force_generic_plan;\n";
 
+/// A standby's name, state, synchronous priority and flush position.
+type StatReplicationRow = (String, String, u32, Option<u64>);
+
 /// The JSON that the poll query returns.
 #[derive(Deserialize)]
 struct PollQueryRow {
@@ -56,7 +59,7 @@ struct PollQueryRow {
     is_replay_idle: bool,
     is_replay_paused: bool,
     receiver: Option<(u32, Option<String>)>,
-    standbys: Option<Vec<(String, String, u32, Option<u64>)>>,
+    standbys: Option<Vec<StatReplicationRow>>,
 }
 
 /// The reason why a query gave no result.
@@ -171,7 +174,7 @@ impl PsqlSession {
         let row: PollQueryRow = serde_json::from_str(lines.next()?).ok()?;
         let timeline = lines.next()?.split('|').nth(1)?.parse().ok()?;
         let loaded = row.settings.and_then(|text| serde_json::from_str(&text).ok());
-        let standby = |(name, state, priority, flushed): (String, String, u32, Option<u64>)| {
+        let standby = |(name, state, priority, flushed): StatReplicationRow| {
             let (node, epoch) = parse_standby_name(&name)?;
             Some(ConnectedStandby {
                 node,

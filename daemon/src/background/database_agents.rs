@@ -98,7 +98,8 @@ fn agent_input(
     })
 }
 
-/// Returns `None` also while this node has not fetched the cluster key yet.
+/// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
+/// the cluster key yet.
 fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<DatabasePasswords> {
     let sealed = state.config.get_by_segments(&[SECTION, name, PASSWORDS_KEY])?.to_sealed_value();
     let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;

@@ -1,5 +1,5 @@
-//! The master's control loop, which starts jobs without a client request. Each controller has its
-//! own file.
+//! The master's control loops, which act without a client request. Each controller has its own
+//! file. The loop in this file starts the jobs that are due.
 //!
 //! Due work is derived from State alone, so a new master continues where the old one stopped.
 

@@ -70,7 +70,7 @@ pub struct Engine {
     pub history: History,
     /// The handle of the thread that writes the history.
     pub history_thread: HistoryWriterHandle,
-    pub job_files: Arc<tiebeamd_store::job_yaml::JobFileMetrics>,
+    pub job_files: Arc<tiebeamd_store::job_yaml::JobYamlWriterMetrics>,
     /// Runs processes on this node.
     pub host: LocalCommandRunner,
     /// The child process that polls devices.

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tiebeam_core::node_observation::{
-    AuditObservation, AuditObservationBatch, AuditObservationRow, ObservationCursor,
+    AuditObservation, AuditObservationBatch, ObservationCursor, SpooledObservation,
 };
 use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
@@ -59,7 +59,7 @@ pub struct ObservationSpool {
 struct PendingObservations {
     file: String,
     next: u64,
-    rows: VecDeque<AuditObservationRow>,
+    rows: VecDeque<SpooledObservation>,
     /// Logins and denied calls that did not fit into the spool. Only their number is kept, in one
     /// record for each kind of audit event.
     counts: BTreeMap<String, AuditRecord>,
@@ -181,7 +181,7 @@ impl ObservationSpool {
                 pending.push(after, fact);
             }
         }
-        let rows: Vec<AuditObservationRow> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
+        let rows: Vec<SpooledObservation> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
         (!rows.is_empty()).then(|| AuditObservationBatch {
             node,
             file: pending.file.clone(),
@@ -232,8 +232,8 @@ impl PendingObservations {
     fn parse(text: &str) -> Option<PendingObservations> {
         let mut lines = text.lines();
         let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
-        let rows = lines.filter_map(|line| serde_json::from_str::<AuditObservationRow>(line).ok());
-        let rows: VecDeque<AuditObservationRow> = rows.collect();
+        let rows = lines.filter_map(|line| serde_json::from_str::<SpooledObservation>(line).ok());
+        let rows: VecDeque<SpooledObservation> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
         Some(PendingObservations { file: head.file, next, rows, ..PendingObservations::default() })
     }
@@ -260,7 +260,7 @@ impl PendingObservations {
         if self.rows.len() >= 2 * ROWS_MAX {
             return None;
         }
-        let row = AuditObservationRow { number: self.next, after, fact };
+        let row = SpooledObservation { number: self.next, after, fact };
         self.next += 1;
         let text = json_line(&row);
         self.rows.push_back(row);

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
-use tiebeam_core::raft_proposal::{Body, CommitJobsProposal, JobPlan, ScheduleJobProposal};
+use tiebeam_core::raft_proposal::{Body, JobPlan, MarkJobsCommittedProposal, ScheduleJobProposal};
 use tiebeam_executor::call_admission::{
     self, JobCallAdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
 };
@@ -90,7 +90,7 @@ pub fn run_scheduler(sim: &Sim) {
     for (job, _) in due.commit {
         let jobs = vec![job];
         let applied = VOTERS.into();
-        site.apply(Body::Committed(CommitJobsProposal {
+        site.apply(Body::Committed(MarkJobsCommittedProposal {
             jobs,
             time,
             applied,

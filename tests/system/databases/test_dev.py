@@ -10,6 +10,8 @@ import pytest
 from lab.cluster import PATIENCE, PORT, lacking, own_address, program
 from lab.databases import postgres_programs, processes_in, shared_folder
 
+PATIENT = "connect_timeout=30"
+
 
 @pytest.fixture
 def folder():
@@ -18,7 +20,7 @@ def folder():
 
 
 def dev(folder, statement, executable=None, variables=None, **options):
-    psql = f"{postgres_programs()}/psql -At \"$TIEBEAM_DATABASE\" -c '{statement}'"
+    psql = f"{postgres_programs()}/psql -At \"$TIEBEAM_DATABASE&{PATIENT}\" -c '{statement}'"
     argv = [executable or program("tiebeamd"), "dev", "--database", "shop", "--nodes", "1"]
     argv += ["--data", folder / "dev", "--listen", f"{own_address()}:{PORT}", "--exec", psql]
     options |= {"env": {"PATH": "/usr/bin:/bin"} | (variables or {}), "cwd": "/"}

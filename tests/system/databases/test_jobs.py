@@ -211,12 +211,13 @@ def test_confds_example_gives_a_running_database_that_stops_starts_and_goes(site
     made = cluster.exec("db_create", CONFD_EXAMPLE, params="-writeTouchInit=1 work_mem=7MB").check()
     assert len(made.warnings) == 2 and "`version` is no version of PostgreSQL" in made.warnings[0]
     database = Database(site, "MY_DATABASE", made.output)
+    login = {"password": made.output["password"], "connect_timeout": 30}
     shown = "select current_setting('work_mem'), current_setting('shared_buffers')"
-    with psycopg.connect(made.output["connect"], password=made.output["password"]) as session:
+    with psycopg.connect(made.output["connect"], **login) as session:
         assert session.execute(shown).fetchall() == [("7MB", "512MB")]
     for options in ({"password": "wrong"}, {"sslmode": "disable", "channel_binding": "disable"}):
         with pytest.raises(psycopg.OperationalError):
-            psycopg.connect(database.uri, **{"password": made.output["password"]} | options)
+            psycopg.connect(database.uri, **login | options)
     info = database.info()
     assert (info["state"], info["connectible"], info["info"]) == ("running", "Yes", "")
     assert info["connection string"] == f"{site.nodes[0].host}:8570" and info["failover_ready"]
@@ -246,7 +247,7 @@ def test_no_password_is_in_an_argument_a_log_or_a_record(site, cluster):
     made = cluster.exec("db_create", DATABASE, db_name="made", params=logged).check()
     own = cluster.output("db_create", DATABASE, db_name="given", params=logged, password=given)
     assert own["password"] is None
-    psycopg.connect(own["connect"], password=given).close()
+    psycopg.connect(own["connect"], password=given, connect_timeout=30).close()
     passfiles = site.disks.glob("*/pg/*/pgpass")
     secrets = {path.read_text().split(":")[-1].strip() for path in passfiles}
     secrets |= {made.output["password"], "canary"}

@@ -120,7 +120,7 @@ def test_an_agent_with_its_psql_needs_under_10_mb(make_site):
 @pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master"])
 def test_time_without_writes(make_site, victim):
     """A benchmark: it prints the time from each of 30 kills to the next acknowledged commit."""
-    site = make_site()
+    site = make_site(in_memory=False)
     database = site.create()
     gaps = []
     with Writers(database) as writers:

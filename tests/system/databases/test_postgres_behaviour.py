@@ -53,11 +53,15 @@ def rebuilds(database):
 
 
 def test_two_elections_without_a_promotion_skip_a_timeline_that_standbys_can_pass(site, database):
-    primary, *_ = database.wait_complete()
+    primary, *standbys = database.wait_complete()
     timeline, before = database.instance(primary)["timeline"], rebuilds(database)
-    with paused([pid for node in site.nodes for pid in database.processes(node, "agent")]):
-        for _ in range(2):
-            assert database.exec("db_failover", timeout=1).name == "TIMEOUT"
+    # A standby cannot report while its replay is paused.
+    with paused([pid for node in standbys for pid in process_titled(database, node, "startup")]):
+        site.kill_node(primary)
+        wait_for("an election", lambda: f"epoch {timeline + 1}" in database.agent_log(standbys[0]))
+        assert database.exec("db_failover", timeout=1).name == "TIMEOUT"
+    database.primary(other_than=primary)
+    site.start_nodes()
     nodes = database.wait_complete()
     assert {one["timeline"] for one in database.info()["instances"]} == {timeline + 2}
     skipped = database.folder(nodes[0]) / f"data/pg_wal/{timeline + 1:08X}.history"

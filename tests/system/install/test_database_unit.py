@@ -60,6 +60,7 @@ def test_a_restart_of_the_unit_ends_no_session(build, tmp_path_factory):
             "mem_size: 64 MiB"
         )
         psql = f"{programs}/psql -At {made['connect']}&password={made['password']}"
+        psql += "&connect_timeout=30"
 
         def sql(statement):
             return machine.run(f"PSQL='{psql}'; $PSQL -c '{statement}'")

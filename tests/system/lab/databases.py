@@ -23,9 +23,11 @@ def postgres_programs():
 
 
 @contextlib.contextmanager
-def shared_folder():
+def shared_folder(in_memory=False):
     """A temporary folder that the user `postgres` can pass. Its processes end with it."""
-    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-"))
+    has_room = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 6 << 30
+    parent = "/dev/shm" if in_memory and has_room else None
+    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-", dir=parent))
     folder.chmod(0o711)
     try:
         yield folder
@@ -40,6 +42,8 @@ def processes_in(folder, name=None):
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             own_name = (process / "comm").read_text().strip()
+            if own_name not in ("postgres", "tiebeamd", "exe", "pg_rewind", "pg_basebackup"):
+                continue
             links = [process / "cwd"]
             is_agent = b"\0postgres\0agent\0" in (process / "cmdline").read_bytes()
             if is_agent or own_name in ("pg_rewind", "pg_basebackup"):
@@ -64,15 +68,17 @@ def send(pids, number):
 
 
 @contextlib.contextmanager
-def open_site(folder, size=3, cuts=False, prepare=None):
+def open_site(folder, size=3, cuts=False, prepare=None, in_memory=True):
     """Runs a cluster whose nodes have the disk `disk1`. With `cuts`, it has a `network`.
 
-    `prepare(site, stack)` runs before the nodes exist.
+    `prepare(site, stack)` runs before the nodes exist. The disks are in memory by default, because
+    PostgreSQL syncs the whole file system after a crash, which would stall other tests.
     """
     postgres_programs()
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(private_network()) if cuts else None
-        site = Site(Cluster(folder, size), stack.enter_context(shared_folder()), network)
+        disks = stack.enter_context(shared_folder(in_memory))
+        site = Site(Cluster(folder, size), disks, network)
         for node in site.cluster.nodes:
             site.disk(node).mkdir(mode=0o755)
             node.settings["databases.disks"] = f"disk1={site.disk(node)}"
@@ -115,7 +121,7 @@ class Site:
         for node in nodes:
             self.signal_node(node, signal.SIGSTOP)
         for node in nodes:
-            wait_for("the node dies", lambda n=node: not self.signal_node(n, signal.SIGKILL), 9, 0)
+            wait_for("the node dies", lambda n=node: not self.signal_node(n, signal.SIGKILL))
 
     def start_nodes(self, *nodes):
         """Starts those that do not run. None is ready before a majority runs."""
@@ -205,6 +211,8 @@ class Database:
         """A session through `connect`, or on one node whatever its role."""
         if node:
             options |= {"host": node.host, "port": self.port, "target_session_attrs": "any"}
+        # A busy machine can need more than the 2 s of `connect` for a login.
+        options = {"connect_timeout": 30} | options
         return psycopg.connect(self.uri, password=PASSWORD, autocommit=True, **options)
 
     def sql(self, statement, node=None):
@@ -259,6 +267,7 @@ class Writers:
 
     def _write(self, node):
         options = {"options": "-c default_transaction_read_only=off"} if node else {}
+        options["connect_timeout"] = 2
         while not self._stop.wait(0.2 if node else 0.02):
             with contextlib.suppress(psycopg.Error), self.database.connect(node, **options) as own:
                 warnings = []

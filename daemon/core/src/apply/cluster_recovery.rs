@@ -15,7 +15,7 @@ use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
-    CommitJobsProposal, FinishJobProposal, JobPlan, JobSubmission, RaftProposalHeader,
+    FinishJobProposal, JobPlan, JobSubmission, MarkJobsCommittedProposal, RaftProposalHeader,
     SkippedRaftEntryPlaceholder,
 };
 use crate::replicated_state::{Member, State, UserPasswordCredential};
@@ -206,7 +206,7 @@ impl State {
         let applied = vec![new.node];
         self.apply_jobs_committed(
             entry,
-            &CommitJobsProposal { jobs, time, applied, pending: Vec::new() },
+            &MarkJobsCommittedProposal { jobs, time, applied, pending: Vec::new() },
         );
         if new.cause == ClusterIncarnationCause::Recovered {
             return;

@@ -99,3 +99,58 @@ impl State {
         self.databases = self.databases.clone().into_iter().map(hold).collect();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config_path::path;
+    use crate::fixture::{apply_next_entry, archived_records, single_node_state};
+    use crate::raft_proposal::Body;
+    use serde_json::json;
+
+    fn state_with_running_database() -> State {
+        let mut state = single_node_state();
+        let entry = json!({"id": "a", "running": true});
+        state.config = state.config.set(&path(&[SECTION, "shop"]), &entry, 1).unwrap();
+        state
+    }
+
+    fn proposal(id: &str, epoch: u32, step: DatabaseFailoverStep) -> Body {
+        Body::Database(DatabaseStepProposal { name: "shop".into(), id: id.into(), epoch, step })
+    }
+
+    fn seeded() -> DatabaseFailoverStep {
+        DatabaseFailoverStep::Seeded { node: 11, timeline: 1, job: "11.1".into() }
+    }
+
+    #[test]
+    fn a_step_needs_the_level_the_id_and_the_epoch() {
+        for (level, id, epoch, expected) in [
+            (feature_level::DATABASES, "a", 0, ApplyResult::Done),
+            (feature_level::DATABASES - 1, "a", 0, ApplyResult::Stale),
+            (feature_level::DATABASES, "b", 0, ApplyResult::Stale),
+            (feature_level::DATABASES, "a", 1, ApplyResult::Stale),
+        ] {
+            let mut state = State { feature_level: level, ..state_with_running_database() };
+            let (result, _) = apply_next_entry(&mut state, proposal(id, epoch, seeded()));
+            assert_eq!(state.databases.is_empty(), expected == ApplyResult::Stale);
+            assert_eq!(result, expected);
+        }
+    }
+
+    #[test]
+    fn a_running_database_is_neither_seeded_again_nor_deleted_unless_it_is_held() {
+        let mut state = state_with_running_database();
+        state.feature_level = feature_level::DATABASES;
+        apply_next_entry(&mut state, proposal("a", 0, seeded()));
+        let confirmed = DatabaseFailoverStep::Confirmed { generation: 1 };
+        let (_, effects) = apply_next_entry(&mut state, proposal("a", 2, confirmed));
+        assert_eq!(archived_records(effects).len(), 1);
+        for step in [seeded(), DatabaseFailoverStep::Deleted] {
+            assert_eq!(apply_next_entry(&mut state, proposal("a", 2, step)).0, ApplyResult::Stale);
+        }
+        state.hold_databases();
+        apply_next_entry(&mut state, proposal("a", 2, DatabaseFailoverStep::Deleted));
+        assert!(state.databases.is_empty());
+    }
+}

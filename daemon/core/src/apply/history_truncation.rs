@@ -73,7 +73,7 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture::{self, single_node_state};
     use crate::raft_proposal::{
-        Body, CommitJobsProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
+        Body, JobPlan, MarkJobsCommittedProposal, PlannedStateWrite, Proposal, RaftProposalHeader,
         SingleEntryJobProposal,
     };
     use serde_json::{Value, json};
@@ -99,7 +99,7 @@ mod tests {
     }
 
     fn committed(jobs: Vec<u64>) -> Body {
-        Body::Committed(CommitJobsProposal {
+        Body::Committed(MarkJobsCommittedProposal {
             jobs,
             time: Time(7),
             applied: vec![11],

@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::Job;
-use crate::raft_proposal::{CommitJobsProposal, FinishJobProposal, JobPlan};
+use crate::raft_proposal::{FinishJobProposal, JobPlan, MarkJobsCommittedProposal};
 use crate::replicated_state::{InDoubtCommandLocks, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -168,7 +168,7 @@ impl State {
     pub(super) fn apply_jobs_committed(
         &mut self,
         entry: &mut ApplyContext,
-        committed: &CommitJobsProposal,
+        committed: &MarkJobsCommittedProposal,
     ) -> ApplyResult {
         for sequence in &committed.jobs {
             if self.uncommitted.remove(sequence).is_none() {

@@ -3,8 +3,8 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_observation::{
-    AuditObservation, AuditObservationBatch, AuditObservationRow, CLOCK_SLACK_US,
-    NodeObservedClusterEvent, ObservationCursor,
+    AuditObservation, AuditObservationBatch, CLOCK_SLACK_US, NodeObservedClusterEvent,
+    ObservationCursor, SpooledObservation,
 };
 use crate::replicated_state::State;
 use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
@@ -34,7 +34,7 @@ impl State {
         &mut self,
         entry: &mut ApplyContext,
         batch: &AuditObservationBatch,
-        row: &AuditObservationRow,
+        row: &SpooledObservation,
     ) {
         let by = batch.node;
         let after = Some(row.after);
@@ -85,7 +85,7 @@ mod tests {
     use serde_json::Value;
 
     fn batch(file: &str, numbers: &[u64]) -> Body {
-        let row = |number: &u64| AuditObservationRow {
+        let row = |number: &u64| SpooledObservation {
             number: *number,
             after: 0,
             fact: AuditObservation::Event(NodeObservedClusterEvent {

@@ -83,7 +83,7 @@ struct AgentEpochProgress {
     epoch: u32,
     is_deposed: bool,
     has_opened: bool,
-    /// The generation whose standbys are the only ones that can release a commit.
+    /// The version of the list of synchronous standbys that PostgreSQL has put into force.
     effective_generation: Option<u64>,
     /// The position that one of these standbys must flush.
     confirm_lsn: Option<u64>,

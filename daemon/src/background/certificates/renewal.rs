@@ -55,7 +55,7 @@ pub enum NodeCertRenewalError {
     #[error("a certificate cannot be created or stored")]
     Certificate(#[source] CaError),
     /// The current or the new certificate is unparsable, or does not belong to this node.
-    #[error("the {0} certificate is none of this node")]
+    #[error("the {0} certificate does not belong to this node")]
     Foreign(&'static str),
     /// This node does not have the CA key.
     #[error("this node does not have the CA key yet")]

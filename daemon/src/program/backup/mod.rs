@@ -58,7 +58,7 @@ pub enum BackupError {
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     /// State cannot be rebuilt from the snapshot and the log.
-    #[error("the State of this node cannot be had")]
+    #[error("this node's state cannot be read from its snapshot and log")]
     Replay(#[source] OfflineStateLoadError),
     /// The history could not be read.
     #[error("the history cannot be read")]

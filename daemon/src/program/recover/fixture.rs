@@ -6,7 +6,7 @@ use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::raft_proposal::{
-    Body, CommitJobsProposal, JobPlan, JobSubmission, PlannedStateWrite, Proposal,
+    Body, JobPlan, JobSubmission, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
     RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
@@ -53,8 +53,12 @@ pub(crate) fn encode_config_changes(state: &State, first: u64, count: u64) -> Ve
     let one = |index| {
         let header = RaftProposalHeader { wall: Time(9), elapsed_us: 1, proposer: 11 };
         let jobs = vec![state.last_job + 1 + index - first];
-        let committed =
-            CommitJobsProposal { jobs, time: Time(10), applied: vec![11], pending: Vec::new() };
+        let committed = MarkJobsCommittedProposal {
+            jobs,
+            time: Time(10),
+            applied: vec![11],
+            pending: Vec::new(),
+        };
         let stamp = Proposal { header, body: Body::Committed(committed) };
         [config_set_proposal(state, index).encode(), stamp.encode()]
     };

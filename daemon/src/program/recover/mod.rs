@@ -64,7 +64,7 @@ pub enum ClusterRecoveryError {
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     /// State cannot be reconstructed from the snapshot and the log.
-    #[error("the State of this node cannot be had")]
+    #[error("this node's state cannot be read from its snapshot and log")]
     Replay(#[source] OfflineStateLoadError),
     /// This node is not a member in its own State.
     #[error(

@@ -22,7 +22,7 @@
 
 use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
 use super::lookup::HistorySharedState;
-use super::record_batch::RecordBatch;
+use super::record_transfer_format::RecordBatch;
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path,

@@ -48,7 +48,7 @@ mod lookup;
 mod missing_ranges;
 mod options;
 mod read_job_pruning;
-mod record_batch;
+mod record_transfer_format;
 mod retention;
 mod search;
 mod search_filter;
@@ -72,7 +72,7 @@ pub use hot_index::{HistoryKeyValueIndex, HotIndexError, IndexBatch, IndexRow, S
 pub use index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
 pub use lookup::{ChainedRecord, History, RevisionPage, changes_path};
 pub use options::HistoryOptions;
-pub use record_batch::{BATCH_BYTES, RecordBatch, RecordBatchError};
+pub use record_transfer_format::{BATCH_BYTES, RecordBatch, RecordBatchError};
 pub use search::{HistorySearchIndexPage, PAGE_RECORDS_MAX, SearchPage};
 pub use search_filter::{HistoryFilter, HistoryRecordTypeFilter, HistoryRequest};
 pub use segment_writer::HistoryOpenReport;

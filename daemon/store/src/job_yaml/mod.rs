@@ -15,4 +15,4 @@ mod writer_thread;
 
 pub use day_directories::JobFileLimits;
 pub use render::{render_job_yaml, render_record_yaml, render_unarchived_job};
-pub use writer_thread::{JobFileMetrics, JobFileWriterOptions, JobFileWriterThread};
+pub use writer_thread::{JobFileWriterOptions, JobFileWriterThread, JobYamlWriterMetrics};

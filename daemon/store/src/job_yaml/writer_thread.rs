@@ -82,7 +82,7 @@ pub struct JobFileWriterOptions {
 }
 
 #[derive(Debug, Default)]
-pub struct JobFileMetrics {
+pub struct JobYamlWriterMetrics {
     /// The newest record that the thread has seen.
     pub seen: AtomicU64,
     /// Records whose file is still to be written.
@@ -104,7 +104,7 @@ pub struct JobFileMetrics {
 
 /// A handle to the thread that writes job files.
 pub struct JobFileWriterThread {
-    pub metrics: Arc<JobFileMetrics>,
+    pub metrics: Arc<JobYamlWriterMetrics>,
     stop_signal: Arc<JobFileStopSignal>,
     join: JoinHandle<()>,
 }
@@ -130,7 +130,7 @@ impl JobFileWriterThread {
     /// # Errors
     /// If no thread can be started.
     pub fn spawn(options: JobFileWriterOptions) -> io::Result<JobFileWriterThread> {
-        let metrics = Arc::new(JobFileMetrics::default());
+        let metrics = Arc::new(JobYamlWriterMetrics::default());
         let stop_signal = Arc::new(JobFileStopSignal::default());
         let for_thread = (Arc::clone(&metrics), Arc::clone(&stop_signal));
         let join = std::thread::Builder::new()
@@ -206,7 +206,7 @@ impl JobFileBacklog {
 
 struct JobFileWorker<'a> {
     options: JobFileWriterOptions,
-    metrics: &'a JobFileMetrics,
+    metrics: &'a JobYamlWriterMetrics,
     folder: JobFileDir,
     bounds: JobFileRangeManifest,
     lines: HashChainFileWriter,
@@ -229,7 +229,7 @@ struct JobFileWorker<'a> {
 
 fn run_writer_loop(
     options: JobFileWriterOptions,
-    metrics: &JobFileMetrics,
+    metrics: &JobYamlWriterMetrics,
     stop_signal: &JobFileStopSignal,
 ) {
     // This fails only on a system without niceness, where the thread keeps its priority.
@@ -260,7 +260,7 @@ fn run_writer_loop(
 impl<'a> JobFileWorker<'a> {
     fn open(
         options: JobFileWriterOptions,
-        metrics: &'a JobFileMetrics,
+        metrics: &'a JobYamlWriterMetrics,
     ) -> Result<JobFileWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
         let read = |name| options.history.read_named_watermark(name).unwrap_or_default();
         let files_mark = read(FILES_MARK);
