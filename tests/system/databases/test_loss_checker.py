@@ -120,7 +120,7 @@ def test_an_agent_with_its_psql_needs_under_10_mb(make_site):
 @pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master"])
 def test_time_without_writes(make_site, victim):
     """A benchmark: it prints the time from each of 30 kills to the next acknowledged commit."""
-    site = make_site(in_memory=False)
+    site = make_site()
     database = site.create()
     gaps = []
     with Writers(database) as writers:
@@ -128,7 +128,7 @@ def test_time_without_writes(make_site, victim):
             primary, *standbys = database.wait_complete()
             master = primary if victim == "node and master" else standbys[0]
             if site.cluster.master() is not master:
-                change = {"nid": master.id}
+                change = {"nids": [master.id]}
                 wait_for("a new master", lambda c=change: site.cluster.exec("master_change", c).ok)
                 database.wait_complete()
             time.sleep(1)

@@ -68,16 +68,17 @@ def send(pids, number):
 
 
 @contextlib.contextmanager
-def open_site(folder, size=3, cuts=False, prepare=None, in_memory=True):
+def open_site(folder, size=3, cuts=False, prepare=None):
     """Runs a cluster whose nodes have the disk `disk1`. With `cuts`, it has a `network`.
 
-    `prepare(site, stack)` runs before the nodes exist. The disks are in memory by default, because
+    `prepare(site, stack)` runs before the nodes exist.
+    The disks are in memory if there is room, because
     PostgreSQL syncs the whole file system after a crash, which would stall other tests.
     """
     postgres_programs()
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(private_network()) if cuts else None
-        disks = stack.enter_context(shared_folder(in_memory))
+        disks = stack.enter_context(shared_folder(in_memory=True))
         site = Site(Cluster(folder, size), disks, network)
         for node in site.cluster.nodes:
             site.disk(node).mkdir(mode=0o755)
