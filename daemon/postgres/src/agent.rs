@@ -365,13 +365,7 @@ impl PostgresAgent {
                 Ok(())
             }
             PostgresAgentAction::Checkpoint { generation } => {
-                if self.segment_copy.is_none() {
-                    // The copy takes a moment, and the database need not wait for it.
-                    let data = self.directory.data.clone();
-                    self.segment_copy = Some(std::thread::spawn(move || {
-                        timeline_files::copy_partial_segments(&data);
-                    }));
-                }
+                self.copy_partial_segments_once();
                 self.start_checkpoint(*generation, input)
             }
             PostgresAgentAction::Rewind => {
@@ -386,6 +380,16 @@ impl PostgresAgent {
                 self.save_metadata().and(result.map_err(|failure| failure.message))
             }
             PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
+        }
+    }
+
+    fn copy_partial_segments_once(&mut self) {
+        if self.segment_copy.is_none() {
+            // The copy takes a moment, and the database need not wait for it.
+            let data = self.directory.data.clone();
+            self.segment_copy = Some(std::thread::spawn(move || {
+                timeline_files::copy_partial_segments(&data);
+            }));
         }
     }
 
