@@ -106,6 +106,8 @@ enum JobAccess {
     Administrators,
     /// Administrators and the group `monitor`.
     OrMonitors,
+    /// Administrators and these groups.
+    OrGroups(&'static [&'static str]),
     /// Administrators, and the user named by this parameter.
     OrSelf(&'static str),
 }
@@ -129,14 +131,14 @@ const JOBS: [(&str, JobAccess); 110] = [
     ("config_wait", JobAccess::Administrators),
     ("credential_remove", JobAccess::Administrators),
     ("credential_set", JobAccess::Administrators),
-    ("db_create", JobAccess::Administrators),
-    ("db_delete", JobAccess::Administrators),
-    ("db_failover", JobAccess::Administrators),
-    ("db_info", JobAccess::Administrators),
+    ("db_create", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_delete", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_failover", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_info", JobAccess::OrGroups(&["exadbadm"])),
     ("db_list", JobAccess::Everybody),
-    ("db_start", JobAccess::Administrators),
-    ("db_state", JobAccess::Administrators),
-    ("db_stop", JobAccess::Administrators),
+    ("db_start", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_state", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_stop", JobAccess::OrGroups(&["exadbadm"])),
     ("debug_collect", JobAccess::Administrators),
     ("device_define", JobAccess::Administrators),
     ("device_discover", JobAccess::Administrators),
@@ -207,10 +209,10 @@ const JOBS: [(&str, JobAccess); 110] = [
     ("service_state", JobAccess::Administrators),
     ("service_stop", JobAccess::Administrators),
     ("settings_list", JobAccess::Administrators),
-    ("st_volume_create", JobAccess::Administrators),
-    ("st_volume_delete", JobAccess::Administrators),
-    ("st_volume_info", JobAccess::Administrators),
-    ("st_volume_list", JobAccess::Administrators),
+    ("st_volume_create", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
+    ("st_volume_delete", JobAccess::OrGroups(&["exastoradm"])),
+    ("st_volume_info", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
+    ("st_volume_list", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
     ("user_create", JobAccess::Administrators),
     ("user_delete", JobAccess::Administrators),
     ("user_info", JobAccess::OrSelf("username")),
@@ -259,7 +261,11 @@ fn every_method_and_every_job_has_a_row() {
         assert_eq!(declared.self_param, own, "{name}");
         if !declared.everyone {
             assert_eq!(declared.users, ["root"], "{name}");
-            let more: &[&str] = if *who == JobAccess::OrMonitors { &["monitor"] } else { &[] };
+            let more: &[&str] = match who {
+                JobAccess::OrMonitors => &["monitor"],
+                JobAccess::OrGroups(groups) => groups,
+                _ => &[],
+            };
             assert_eq!(declared.groups, [&["root", "exaadm"], more].concat(), "{name}");
         }
     }
@@ -344,11 +350,16 @@ fn example_params(name: &str, who: JobAccess, user: &str) -> Value {
     params
 }
 
-fn can_run(who: JobAccess, rank: AccessLevel, about_self: bool) -> bool {
+fn can_run(who: JobAccess, person: &TestPrincipal, about_self: bool) -> bool {
+    let rank = person.rank;
     match who {
         JobAccess::Everybody => true,
         JobAccess::Administrators => rank.is_admin(),
         JobAccess::OrMonitors => rank.is_admin() || rank == AccessLevel::Monitor,
+        JobAccess::OrGroups(groups) => {
+            rank.is_admin()
+                || person.user.strip_prefix("u_").is_some_and(|group| groups.contains(&group))
+        }
         JobAccess::OrSelf(_) => rank.is_admin() || about_self,
     }
 }
@@ -373,7 +384,7 @@ fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
         for about_self in [true, false] {
             let about = if about_self { person.user } else { "u_other" };
             let kwargs = kwargs(name, &example_params(name, who, about));
-            let must = if can_run(who, person.rank, about_self) {
+            let must = if can_run(who, person, about_self) {
                 AccessResult::Ran
             } else {
                 AccessResult::Forbidden
