@@ -294,7 +294,8 @@ mod tests {
         for (name, value) in value.as_object().expect("a section") {
             let path = format!("{prefix}{name}");
             match value {
-                Value::Object(_) => leaves(&format!("{path}."), value, into),
+                // Sections do not nest, so a map inside a section is one key.
+                Value::Object(_) if prefix.is_empty() => leaves(&format!("{path}."), value, into),
                 _ => assert!(into.insert(path)),
             }
         }
