@@ -112,7 +112,9 @@ def measure_concurrently(contenders):
     stop = threading.Event()
 
     def measure(contender):
-        return [measure_outage(contender, each) for each in contender.victims if not stop.is_set()]
+        # In strict turns two nodes swap roles, and Tiebeam's master would never die with its node.
+        victims = random.sample(contender.victims, len(contender.victims))
+        return [measure_outage(contender, victim) for victim in victims if not stop.is_set()]
 
     with ThreadPoolExecutor(len(contenders)) as pool:
         try:
