@@ -214,3 +214,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Large outputs have fewer than three copies.
+      - alert: TiebeamDatabaseDown
+        expr: >-
+          max by (job, database) (tiebeam_database_writable) == 0
+          and max by (job, database) (tiebeam_database_wanted) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The database takes no writes. Run tiebeam databases.
+      - alert: TiebeamDatabaseUnprotected
+        expr: >-
+          max by (job, database) (tiebeam_database_failover_ready) == 0
+          and max by (job, database) (tiebeam_database_failover_wanted) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The database would not survive its primary. Run tiebeam databases.
+      - alert: TiebeamDatabaseFailover
+        expr: >-
+          max by (job, database) (tiebeam_database_timeline)
+          > max by (job, database) (max_over_time(tiebeam_database_timeline[1h] offset 15m))
+        labels: {severity: warning}
+        annotations:
+          summary: The database has elected a primary. Run tiebeam what-happened with its name.
+      - alert: TiebeamDatabaseDiskLow
+        expr: >-
+          tiebeam_database_free_bytes / tiebeam_database_disk_bytes < 0.1
+          or tiebeam_database_free_bytes < 512 * 2^20
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A primary is read-only below 256 MiB of free space.

@@ -37,6 +37,14 @@ pub enum RequiredElectionReports {
     Any,
 }
 
+/// A switchover that has been requested, and whose election has not begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestedSwitchover {
+    /// The standby that should become the primary.
+    pub prefer: Option<u32>,
+    pub why: String,
+}
+
 /// The part of State that decides which instance of a database is the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -65,7 +73,7 @@ pub struct DatabaseFailoverState {
     /// Identifies this history of the data, usually by the log index at which it began.
     /// Data of another base is obsolete.
     pub base: u64,
-    /// The job that created the first data directory.
+    /// The job that last created an empty data directory.
     pub seed: String,
     /// Set by a recovery or restore of the cluster. Agents change nothing until the next election.
     pub held: bool,
@@ -75,6 +83,11 @@ pub struct DatabaseFailoverState {
     pub why: String,
     /// The cluster time at which the database stopped being writable.
     pub unwritable_since_us: u64,
+    /// The number of restarts that were requested, by node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub restarts: BTreeMap<u32, u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switchover: Option<RequestedSwitchover>,
 }
 
 /// A change of a database's failover state.
@@ -89,7 +102,10 @@ pub enum DatabaseFailoverStep {
     Synchronous { generation: u64, set: BTreeSet<u32> },
     /// The synchronous standbys of `generation` have every commit, and later commits wait for them.
     Confirmed { generation: u64 },
-    /// A job has created the first data directory on `node`.
+    /// Requests the restart with this number. A primary that stops is followed by an election, so
+    /// its restart is a switchover.
+    Restart { node: u32, number: u64, prefer: Option<u32>, why: String },
+    /// A job has created an empty data directory on `node`. All other data is obsolete.
     Seeded { node: u32, timeline: u32, job: String },
     /// Removes the failover state of a database that does not run.
     Deleted,
@@ -124,6 +140,29 @@ impl DatabaseFailoverState {
         }
     }
 
+    /// The state after a reset, in which `node` has the only data of a new history.
+    pub fn reseeded(&self, node: u32, timeline: u32, job: &str, index: u64) -> Self {
+        let base = index.max(self.base.saturating_add(1));
+        let seeded = DatabaseFailoverState::seeded(node, timeline.max(self.epoch), job, base);
+        DatabaseFailoverState {
+            fork: WalPosition { timeline, lsn: 0 },
+            generation: self.generation + 1,
+            why: "it was reset".to_owned(),
+            restarts: self.restarts.clone(),
+            ..seeded
+        }
+    }
+
+    /// Whether `last` got its role with a new data directory, and not by a report.
+    pub fn is_last_seeded(&self) -> bool {
+        self.fork.lsn == 0
+    }
+
+    /// The number of restarts that were requested for the instance on `node`.
+    pub fn restart_count(&self, node: u32) -> u64 {
+        self.restarts.get(&node).copied().unwrap_or(0)
+    }
+
     /// Whether the reports of these nodes decide a usual election.
     pub fn is_decided_by(&self, has_reported: impl Fn(u32) -> bool) -> bool {
         has_reported(self.last) || self.has_reports_of_quorum(&has_reported)
@@ -151,6 +190,7 @@ impl DatabaseFailoverState {
                 self.primary = None;
                 self.writable = false;
                 self.held = false;
+                self.switchover = None;
                 self.prefer = *prefer;
                 self.why.clone_from(why);
             }
@@ -174,6 +214,15 @@ impl DatabaseFailoverState {
                 self.quorum.clone_from(&self.synchronous);
                 self.writable = true;
                 self.previous = self.primary;
+            }
+            DatabaseFailoverStep::Restart { node, number, prefer, why }
+                if !is_electing && !self.held && *number == self.restart_count(*node) + 1 =>
+            {
+                self.restarts.insert(*node, *number);
+                if self.primary == Some(*node) {
+                    let why = why.clone();
+                    self.switchover = Some(RequestedSwitchover { prefer: *prefer, why });
+                }
             }
             _ => return false,
         }

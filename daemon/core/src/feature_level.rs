@@ -37,9 +37,11 @@ pub const MAKERS: u32 = 8;
 pub const ACCOUNTS: u32 = 9;
 /// From this feature level on, there are volumes and databases.
 pub const DATABASES: u32 = 10;
+/// From this feature level on, a database can be restarted, switched over, reconfigured and reset.
+pub const DATABASE_CHANGES: u32 = 11;
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = DATABASES + 1;
+pub const NEXT: u32 = DATABASE_CHANGES + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

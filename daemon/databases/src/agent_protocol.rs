@@ -17,6 +17,8 @@ pub struct InstanceSpec {
     /// The revision of the database's configuration.
     pub revision: u64,
     pub running: bool,
+    /// Whether the node is a reserve or is suspended, and no election needs its data.
+    pub is_spare: bool,
     pub stop_immediately: bool,
     pub strict: bool,
     pub has_master: bool,
@@ -24,19 +26,21 @@ pub struct InstanceSpec {
 }
 
 impl InstanceSpec {
-    /// The spec for `node`, or `None` if the node runs no instance of the database.
+    /// The spec for `node`, or `None` if the node runs no agent for the database.
     pub fn for_node(
         database: &ResolvedDatabase,
         node: u32,
         raft_id: u64,
         has_master: bool,
     ) -> Option<InstanceSpec> {
-        database.instance_nodes().get(&node)?;
+        database.agent_nodes().get(&node)?;
+        let is_spare = !database.instance_nodes().contains(&node);
         Some(InstanceSpec {
             node,
             raft_id,
             revision: database.revision,
-            running: database.config.running,
+            running: database.config.running && !is_spare,
+            is_spare,
             stop_immediately: database.config.stop_immediately,
             strict: database.config.strict,
             has_master,
@@ -81,6 +85,15 @@ pub enum InstanceRole {
     Starting,
 }
 
+/// The configuration that a running server has loaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadedServerConfig {
+    pub revision: u64,
+    /// The parameters whose new value needs a restart, each with the value in force.
+    pub pending_restart: BTreeMap<String, String>,
+}
+
 /// A line from the agent to the daemon.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -111,6 +124,12 @@ pub struct InstanceStatus {
     /// The lag in bytes of each standby that streams under this epoch's name.
     pub standbys: BTreeMap<u32, u64>,
     pub timeline: Option<u32>,
+    /// The bytes by which a standby's replay is behind the last position that its primary sent.
+    pub replay_lag_bytes: Option<u64>,
+    /// The number of the last requested restart for which the server has stopped.
+    pub restart: u64,
+    /// The configuration that the running server has loaded.
+    pub loaded: Option<LoadedServerConfig>,
     /// The process id of the postmaster.
     pub pid: Option<u32>,
     pub directory: PathBuf,
@@ -148,10 +167,15 @@ impl ObservedInstance {
         self.status.as_ref().filter(|status| status.epoch == epoch && !self.is_offline)
     }
 
+    /// Whether the node's agent answers and reports no failure.
+    pub fn is_usable(&self) -> bool {
+        self.status.is_some()
+            && !matches!(self.role(), InstanceRole::Offline | InstanceRole::Failed)
+    }
+
     /// Whether the instance can be expected to report in a usual election.
     pub fn can_report(&self) -> bool {
         let has_trusted_data = |status: &InstanceStatus| status.has_data && status.is_trusted;
-        !matches!(self.role(), InstanceRole::Offline | InstanceRole::Failed)
-            && self.status.as_ref().is_some_and(has_trusted_data)
+        self.is_usable() && self.status.as_ref().is_some_and(has_trusted_data)
     }
 }

@@ -5,11 +5,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::database_failover::{DatabaseFailoverState, SECTION};
+use tiebeam_core::database_failover::{DatabaseFailoverState, RequiredElectionReports, SECTION};
 
 pub const VOLUMES_SECTION: &str = "volumes";
 /// The key below a database's entry that holds its sealed [`DatabasePasswords`].
 pub const PASSWORDS_KEY: &str = "passwords";
+/// The key of the sealed password that `db_configure` gave to [`OWNER_ROLE`].
+pub const ADMIN_PASSWORD_KEY: &str = "admin_password";
+/// The largest number of active nodes.
+pub const INSTANCES_MAX: usize = 5;
 /// The SQL role that owns the database.
 pub const OWNER_ROLE: &str = "admin";
 /// The SQL superuser of agents and standbys.
@@ -48,13 +52,40 @@ pub struct DatabaseConfig {
     pub strict: bool,
     /// The nodes that run an instance.
     pub active: Vec<u32>,
+    /// The nodes that can take the place of an active one.
     pub reserve: Vec<u32>,
+    /// The nodes that are out of service. Their data stays.
+    pub suspended: Vec<u32>,
+    /// The number of suspended active nodes that no reserve has replaced.
+    pub vacancies: usize,
     /// PostgreSQL's parameters.
     pub parameters: BTreeMap<String, String>,
     /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
     pub owner: [u32; 2],
     /// Seconds for which an active node may be offline before a reserve should replace it.
     pub volume_move_delay: u64,
+}
+
+impl DatabaseConfig {
+    /// The active, the reserve and the suspended nodes.
+    pub fn listed_nodes(&self) -> Vec<u32> {
+        [&self.active, &self.reserve, &self.suspended].into_iter().flatten().copied().collect()
+    }
+
+    /// Checks that a `strict` database can have a standby for its commits to wait for.
+    ///
+    /// # Errors
+    /// No commit would ever end.
+    pub fn check_strict(&self, redundancy: u32) -> Result<(), String> {
+        let count = self.active.len();
+        if !self.strict || count >= 2 && redundancy >= 2 {
+            return Ok(());
+        }
+        Err(format!(
+            "`strict` needs 2 active nodes and redundancy 2, but there would be {count} and \
+             {redundancy}: with fewer, no commit would ever end"
+        ))
+    }
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,36 +108,37 @@ pub struct ResolvedDatabase {
     pub failover: Option<DatabaseFailoverState>,
 }
 
-fn section_entries<T: DeserializeOwned>(state: &State, section: &str) -> BTreeMap<String, T> {
+fn section_names(state: &State, section: &str) -> Vec<String> {
     let entries = state.config.get_by_segments(&[section]).and_then(|node| node.as_map());
-    let entries = entries.into_iter().flat_map(|entries| entries.iter());
-    entries
-        .filter_map(|(name, entry)| {
-            Some((name.to_string(), serde_json::from_value(entry.to_redacted_value()).ok()?))
-        })
-        .collect()
+    entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
+}
+
+fn section_entry<T: DeserializeOwned>(state: &State, section: &str, name: &str) -> Option<T> {
+    let entry = state.config.get_by_segments(&[section, name])?;
+    serde_json::from_value(entry.to_redacted_value()).ok()
 }
 
 /// All volumes, by name.
 pub fn volumes(state: &State) -> BTreeMap<String, DataVolumeConfig> {
-    section_entries(state, VOLUMES_SECTION)
+    let named = |name: String| Some((name.clone(), section_entry(state, VOLUMES_SECTION, &name)?));
+    section_names(state, VOLUMES_SECTION).into_iter().filter_map(named).collect()
+}
+
+pub fn database(state: &State, name: &str) -> Option<ResolvedDatabase> {
+    let config: DatabaseConfig = section_entry(state, SECTION, name)?;
+    Some(ResolvedDatabase {
+        name: name.to_owned(),
+        revision: state.config.get_by_segments(&[SECTION, name])?.revision(),
+        volume: section_entry(state, VOLUMES_SECTION, &config.volume).unwrap_or_default(),
+        failover: state.databases.get(&config.id).cloned(),
+        config,
+    })
 }
 
 /// All databases, by name.
 pub fn databases(state: &State) -> BTreeMap<String, ResolvedDatabase> {
-    let volumes = volumes(state);
-    let resolve = |(name, config): (String, DatabaseConfig)| {
-        let entry = state.config.get_by_segments(&[SECTION, &name]);
-        let database = ResolvedDatabase {
-            name: name.clone(),
-            revision: entry.map_or(0, |entry| entry.revision()),
-            volume: volumes.get(&config.volume).cloned().unwrap_or_default(),
-            failover: state.databases.get(&config.id).cloned(),
-            config,
-        };
-        (name, database)
-    };
-    section_entries(state, SECTION).into_iter().map(resolve).collect()
+    let named = |name: String| Some((name.clone(), database(state, &name)?));
+    section_names(state, SECTION).into_iter().filter_map(named).collect()
 }
 
 /// The host of a node's address. An IPv6 address keeps its brackets.
@@ -115,7 +147,12 @@ pub fn node_host(state: &State, node: u32) -> Option<String> {
     Some(address.rsplit_once(':')?.0.to_owned())
 }
 
-/// The lock that `db_create` and `db_delete` hold while they change a database's directories.
+/// The lock that keeps two jobs from restarting a database's instances at the same time.
+pub fn restarts_lock_path(name: &str) -> String {
+    format!("database-restarts/{}", name.to_ascii_lowercase())
+}
+
+/// The lock that a job holds while it creates or removes a database's data directories.
 pub fn directories_lock_path(name: &str) -> String {
     format!("database-directories/{}", name.to_ascii_lowercase())
 }
@@ -128,9 +165,21 @@ impl ResolvedDatabase {
 
     /// The nodes that run an instance: the active ones, and those that an election may need.
     pub fn instance_nodes(&self) -> BTreeSet<u32> {
-        let needed =
-            self.failover.iter().flat_map(|state| state.quorum.iter().chain([&state.last]));
-        self.config.active.iter().chain(needed).copied().collect()
+        let mut nodes = BTreeSet::from_iter(self.config.active.iter().copied());
+        let Some(state) = &self.failover else { return nodes };
+        nodes.insert(state.last);
+        nodes.extend(&state.quorum);
+        // If State is older than the instances, even a reserve may have become the primary.
+        if state.held || state.needs != RequiredElectionReports::Usual {
+            nodes.extend(self.config.listed_nodes());
+        }
+        nodes
+    }
+
+    /// The nodes that run an agent. The agent of a reserve or suspended node keeps its instance
+    /// stopped, and reports whether the node could run it.
+    pub fn agent_nodes(&self) -> BTreeSet<u32> {
+        self.instance_nodes().into_iter().chain(self.config.listed_nodes()).collect()
     }
 
     pub fn is_held(&self) -> bool {
@@ -144,8 +193,10 @@ impl ResolvedDatabase {
 
     /// The libpq connection URI, without a password.
     pub fn connection_uri(&self, state: &State) -> String {
-        let nodes = self.config.active.iter().chain(&self.config.reserve);
-        let hosts = nodes.filter_map(|node| node_host(state, *node));
+        let primary = self.failover.as_ref().map(|failover| failover.last);
+        let mut nodes = self.config.listed_nodes();
+        nodes.retain(|node| !self.config.suspended.contains(node) || Some(*node) == primary);
+        let hosts = nodes.into_iter().filter_map(|node| node_host(state, node));
         let addresses = Vec::from_iter(hosts.map(|host| format!("{host}:{}", self.config.port)));
         format!(
             "postgresql://{OWNER_ROLE}@{}/{}?target_session_attrs=read-write&sslmode=require\

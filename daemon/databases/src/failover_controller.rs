@@ -4,6 +4,7 @@
 
 use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
 use crate::database_config::ResolvedDatabase;
+use crate::database_health::DatabaseHealth;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports,
@@ -70,6 +71,21 @@ impl DatabaseFailoverController {
         (set != state.synchronous).then_some(DatabaseFailoverStep::Synchronous { generation, set })
     }
 
+    /// An active node that a reserve should replace, because it has been offline for too long. Call
+    /// this after [`Self::next_step`], which keeps the timers.
+    pub fn node_to_replace(&self, health: &DatabaseHealth, now_ms: u64) -> Option<u32> {
+        let config = &health.database.config;
+        // Only a running primary proves that the offline node's data is not needed.
+        let (_, primary) = health.primary().filter(|_| !health.database.is_held())?;
+        config.reserve.iter().find(|node| health.is_usable(**node))?;
+        let is_due = |node: &u32| {
+            let offline_ms = self.offline_since_ms.get(node).map(|since_ms| now_ms - since_ms);
+            offline_ms.is_some_and(|ms| ms / 1000 >= config.volume_move_delay)
+                && !primary.standbys.contains_key(node)
+        };
+        config.active.iter().copied().find(is_due)
+    }
+
     fn synchronous_standbys(
         &mut self,
         database: &ResolvedDatabase,
@@ -121,12 +137,12 @@ fn begin_election(
         let needs = RequiredElectionReports::Usual;
         Some(DatabaseFailoverStep::Elect { prefer, needs, above: 0, why })
     };
-    match primary.status_in_epoch(state.epoch).filter(|status| status.is_deposed) {
-        Some(status) if status.was_stopped_by_job => {
-            return elect(Some(state.last), "it was started".to_owned());
-        }
-        Some(_) => return elect(None, format!("PostgreSQL on {name} ended")),
-        None => {}
+    if let Some(status) = primary.status_in_epoch(state.epoch).filter(|status| status.is_deposed) {
+        return match &state.switchover {
+            Some(switchover) => elect(switchover.prefer, switchover.why.clone()),
+            None if status.was_stopped_by_job => elect(Some(state.last), "it was started".into()),
+            None => elect(None, format!("PostgreSQL on {name} ended")),
+        };
     }
     let can_report = |node| instances.get(&node).is_some_and(ObservedInstance::can_report);
     if !state.has_reports_of_quorum(can_report) {

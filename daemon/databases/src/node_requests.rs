@@ -49,10 +49,18 @@ pub enum VolumeOperation {
         version: u32,
         parameters: BTreeMap<String, String>,
     },
+    /// Changes nothing, and prints the reason, or null, why the instance in this directory could
+    /// not start with these parameters together.
+    CheckStart {
+        directory: String,
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
     CreateVolume,
     /// Removes the volume's directory if it is empty.
     RemoveVolume,
     CreateInstance(FirstInstanceOptions),
+    SetAdminPassword(AdminPasswordChange),
     /// Stops the instance in this directory of the volume.
     StopInstance {
         directory: String,
@@ -63,7 +71,7 @@ pub enum VolumeOperation {
     },
 }
 
-/// The options for creating a database's first data directory.
+/// The options for creating an empty data directory.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct FirstInstanceOptions {
     pub directory: String,
@@ -71,7 +79,8 @@ pub struct FirstInstanceOptions {
     pub job: String,
     pub version: u32,
     pub database: String,
-    pub admin_password: String,
+    /// If this is `None`, the node's daemon fills in the stored password.
+    pub admin_password: Option<String>,
     pub parameters: BTreeMap<String, String>,
 }
 
@@ -79,6 +88,21 @@ impl std::fmt::Debug for FirstInstanceOptions {
     /// Leaves out the password.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("FirstInstanceOptions").field("job", &self.job).finish_non_exhaustive()
+    }
+}
+
+/// A new password for the owner's role, on the running primary that has this port.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct AdminPasswordChange {
+    pub version: u32,
+    pub port: u16,
+    pub password: String,
+}
+
+impl std::fmt::Debug for AdminPasswordChange {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("AdminPasswordChange").field("port", &self.port).finish_non_exhaustive()
     }
 }
 

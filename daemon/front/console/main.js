@@ -5,6 +5,7 @@ import { Refusal, pause } from "./api.js";
 import { html, render } from "./lib/lit-html.js";
 import { watchEvents } from "./news.js";
 import { config } from "./pages/config.js";
+import { database, databases } from "./pages/databases.js";
 import { devices } from "./pages/devices.js";
 import { job } from "./pages/job.js";
 import { jobs } from "./pages/jobs.js";
@@ -22,6 +23,8 @@ import { frame } from "./view/frame.js";
 const PAGES = new Map(
   Object.entries({
     "": overview,
+    databases,
+    "databases/": database,
     devices,
     jobs,
     "jobs/": job,

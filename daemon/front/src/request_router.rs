@@ -49,6 +49,7 @@ enum RoutedHttpEndpoint {
     WebSocket,
     Master,
     IsMaster,
+    DatabasePrimary,
     Live,
     Ready,
     Metrics,
@@ -66,6 +67,9 @@ impl RoutedHttpEndpoint {
             "/health/live" => RoutedHttpEndpoint::Live,
             "/health/ready" => RoutedHttpEndpoint::Ready,
             "/metrics" => RoutedHttpEndpoint::Metrics,
+            _ if status_endpoints::database_in_path(path).is_some() => {
+                RoutedHttpEndpoint::DatabasePrimary
+            }
             _ if api_v1::is_api_path(path) => {
                 RoutedHttpEndpoint::Facade(api_v1::allowed_methods(path))
             }
@@ -190,6 +194,9 @@ async fn route_request(
             status_endpoints::master_address_response(service, parts.uri.query())
         }
         RoutedHttpEndpoint::IsMaster => status_endpoints::is_master_response(service).await,
+        RoutedHttpEndpoint::DatabasePrimary => {
+            status_endpoints::database_primary_response(service, parts.uri.path())
+        }
         RoutedHttpEndpoint::Live => status_endpoints::health_response(service.liveness()),
         RoutedHttpEndpoint::Ready => status_endpoints::health_response(service.readiness()),
         RoutedHttpEndpoint::Metrics => handle_metrics(connection, &parts).await,

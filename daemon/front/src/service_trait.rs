@@ -302,6 +302,11 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn master(&self) -> Option<MasterHostAndName>;
     /// Whether this node is the master and a quorum confirmed that within one election timeout.
     fn confirm_master(&self) -> BoxFuture<'static, bool>;
+    /// Whether this node's instance of the database takes writes.
+    fn is_database_primary(&self, _name: &str) -> bool {
+        false
+    }
+
     /// `/health/live`: whether the node is alive, and a JSON object with details.
     fn liveness(&self) -> (bool, Value);
     /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.

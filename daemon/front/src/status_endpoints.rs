@@ -1,4 +1,4 @@
-//! The small `GET` endpoints: the master's address, health and metrics.
+//! The small `GET` endpoints: the master's address, a database's primary, health and metrics.
 //!
 //! These endpoints need no master and, except for `/metrics`, no login, so load balancers and
 //! people can query any node. Called by `request_router`.
@@ -30,7 +30,21 @@ pub fn master_address_response(
 
 /// `/is_master`: `true` only if a quorum confirms that this node is the master.
 pub async fn is_master_response(service: &dyn DaemonApiService) -> HttpResponse {
-    if service.confirm_master().await {
+    role_check_response(service.confirm_master().await)
+}
+
+/// The database's name in a path of the form `/db/NAME/primary`.
+pub fn database_in_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/db/")?.strip_suffix("/primary").filter(|name| !name.contains('/'))
+}
+
+/// `/db/NAME/primary`. An unknown name is `false` too, because the caller has not logged in.
+pub fn database_primary_response(service: &dyn DaemonApiService, path: &str) -> HttpResponse {
+    role_check_response(database_in_path(path).is_some_and(|db| service.is_database_primary(db)))
+}
+
+fn role_check_response(has_role: bool) -> HttpResponse {
+    if has_role {
         http_response::text_without_newline(StatusCode::OK, "true")
     } else {
         http_response::text_without_newline(StatusCode::SERVICE_UNAVAILABLE, "false")

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_databases::database_config::{self, DataVolumeConfig};
+use tiebeam_databases::database_config::{self, DataVolumeConfig, ResolvedDatabase};
 use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
@@ -124,7 +124,11 @@ pub(crate) struct VolumeRequester<'a> {
     pub volume: &'a str,
 }
 
-impl VolumeRequester<'_> {
+impl<'a> VolumeRequester<'a> {
+    pub(crate) fn for_database(run: &'a Run, database: &'a ResolvedDatabase) -> Self {
+        VolumeRequester { run, disk: &database.volume.disk, volume: &database.config.volume }
+    }
+
     fn request(&self, operation: VolumeOperation) -> VolumeNodeRequest {
         VolumeNodeRequest { disk: self.disk.to_owned(), volume: self.volume.to_owned(), operation }
     }

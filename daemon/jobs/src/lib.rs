@@ -17,6 +17,8 @@ mod cluster;
 mod configuration;
 mod data_volumes;
 mod database;
+mod database_handle;
+mod database_switchover;
 mod devices;
 pub mod environment_traits;
 pub mod error;

@@ -53,23 +53,14 @@ const FAMILIES: [&str; 5] = [
 
 /// ConfD's jobs that Tiebeam does not have, each with a hint. A name that ends with `_` is a
 /// prefix, and the first match counts.
-const UNSUPPORTED: [(&str, &str); 29] = [
+const UNSUPPORTED: [(&str, &str); 21] = [
     ("affinity_reset", "use node_modify"),
     ("conn_get_remote_nid", "use node_list"),
-    ("db_add_reserve_nodes", FIXED_AT_CREATION),
     ("db_backup_", NO_BACKUPS),
     ("db_backups_delete", NO_BACKUPS),
-    ("db_configure", FIXED_AT_CREATION),
     ("db_configure_kerberos", "databases take passwords only"),
-    ("db_enlarge", FIXED_AT_CREATION),
-    ("db_remove_reserve_nodes", FIXED_AT_CREATION),
-    ("db_reset", "use db_stop, db_delete and db_create"),
-    ("db_restart", "use db_stop, then db_start"),
     ("db_restore", NO_BACKUPS),
-    ("db_resume_nodes", FIXED_AT_CREATION),
     ("db_snapshot_", NO_BACKUPS),
-    ("db_suspend_nodes", FIXED_AT_CREATION),
-    ("db_switchover", "use db_failover"),
     ("dlhc_config_add", "Tiebeam has no lakehouse"),
     ("infra_", "Tiebeam has no cloud resources"),
     ("license_", "Tiebeam needs no licence"),
@@ -80,11 +71,12 @@ const UNSUPPORTED: [(&str, &str); 29] = [
     ("node_ip_batch", "use node_modify"),
     ("nodes_terminate", "use db_stop, then stop the service"),
     ("object_volume_", VOLUME_IS_DIRECTORY),
-    ("st_volume_append_node", "a database may use any node that has the volume's disk"),
+    ("st_volume_append_node", USE_RESERVES),
+    ("st_volume_move_node", USE_RESERVES),
     ("st_", VOLUME_IS_DIRECTORY),
     ("update_system", "install the package, then use node_restart"),
 ];
-const FIXED_AT_CREATION: &str = "db_create sets the nodes and parameters of a database";
+const USE_RESERVES: &str = "use db_add_reserve_nodes, then db_enlarge or db_suspend_nodes";
 const NO_BACKUPS: &str = "use pg_dump and pg_restore with `connect` of db_info";
 const VOLUME_IS_DIRECTORY: &str =
     "a volume is a directory on a disk of the setting databases.disks";

@@ -4,35 +4,29 @@
 //! subtransactions, so it could never report. Crash recovery ends with a shutdown checkpoint, which
 //! closes all transactions. It writes only to the instance's own timeline.
 
+use crate::control_file::ControlFile;
 use crate::daemon_pipes::AgentDaemonPipes;
 use crate::instance_directory::InstanceDirectory;
-use crate::programs::{PostgresPrograms, run_to_end};
+use crate::programs::PostgresPrograms;
 use crate::server_config;
 
 /// The states in `pg_controldata` of a server that was a primary when it ended uncleanly.
 const CRASHED_STATES: [&str; 3] = ["in production", "in crash recovery", "shutting down"];
 
-fn has_crashed_as_primary(directory: &InstanceDirectory, programs: &PostgresPrograms) -> bool {
+pub(crate) fn is_needed(directory: &InstanceDirectory, control: &ControlFile) -> bool {
     // A standby, and a fresh copy of a primary, can show the same states.
-    if ["standby.signal", "backup_label"].iter().any(|name| directory.data.join(name).exists()) {
-        return false;
-    }
-    let control = run_to_end(programs.command("pg_controldata").arg(&directory.data), "");
-    let control = control.unwrap_or_default();
-    let state = control.lines().find_map(|line| line.strip_prefix("Database cluster state:"));
-    state.is_some_and(|state| CRASHED_STATES.contains(&state.trim()))
+    let has_file = |name: &&str| directory.data.join(name).exists();
+    !["standby.signal", "backup_label"].iter().any(has_file)
+        && CRASHED_STATES.contains(&control.state())
 }
 
 /// Runs the stopped server once without any connection. If that fails, the start as a standby
 /// replays the WAL, and shows the error if there is one.
-pub(crate) fn run_if_crashed(
+pub(crate) fn run(
     directory: &InstanceDirectory,
     programs: &PostgresPrograms,
     pipes: &mut AgentDaemonPipes,
 ) {
-    if !has_crashed_as_primary(directory, programs) {
-        return;
-    }
     let _ = std::fs::remove_file(directory.data.join("postmaster.pid"));
     let mut command = programs.command("postgres");
     command.arg("--single").arg("-D").arg(&directory.data);

@@ -1,7 +1,8 @@
-//! Creates the first data directory of a database: `initdb`, the owner's role and the SQL database.
+//! Creates the empty data directory of a database: `initdb`, the owner's role and the SQL database.
 
 use crate::instance_directory::{InstanceDirectory, remove_tree};
 use crate::programs::{PostgresPrograms, run_to_end};
+use crate::psql_session::sql_literal;
 use crate::{cannot, server_config};
 use tiebeam_databases::database_config::{OWNER_ROLE, SUPERUSER_ROLE};
 use tiebeam_databases::node_requests::FirstInstanceOptions;
@@ -25,7 +26,7 @@ pub(crate) fn create_seed(
     programs: &PostgresPrograms,
     options: &FirstInstanceOptions,
 ) -> Result<(), String> {
-    let new = directory.root.join("data.new");
+    let new = directory.root.join("seed.new");
     remove_tree(&new)?;
     let mut initdb = programs.command("initdb");
     initdb.arg("--pgdata").arg(&new).args(["--username", SUPERUSER_ROLE, "--auth=reject"]);
@@ -33,13 +34,13 @@ pub(crate) fn create_seed(
     initdb.args(["--data-checksums", "--encoding=UTF8", "--locale=C", "--no-instructions"]);
     run_to_end(&mut initdb, "").map_err(|error| format!("initdb: {error}"))?;
     // The server runs once with the user's parameters, which proves that it starts with them.
-    let config = server_config::config_file(directory);
+    let config = directory.root.join("seed.conf");
     let parameters = options.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     std::fs::write(&config, server_config::render_parameters(parameters))
         .map_err(cannot("write", &config))?;
-    let password = options.admin_password.replace('\'', "''");
+    let password = options.admin_password.as_deref().map_or("NULL".to_owned(), sql_literal);
     let statements = format!(
-        "CREATE ROLE {OWNER_ROLE} LOGIN CREATEDB CREATEROLE PASSWORD '{password}'\n\
+        "CREATE ROLE {OWNER_ROLE} LOGIN CREATEDB CREATEROLE PASSWORD {password}\n\
          CREATE DATABASE \"{}\" OWNER {OWNER_ROLE}\n",
         options.database
     );
@@ -47,5 +48,6 @@ pub(crate) fn create_seed(
     server.arg("--single").arg("-D").arg(&new).arg(format!("--config-file={}", config.display()));
     server.args(SINGLE_USER_OPTIONS).arg("postgres");
     run_to_end(&mut server, &statements).map_err(|error| format!("postgres: {error}"))?;
+    std::fs::remove_file(&config).map_err(cannot("remove", &config))?;
     directory.rename(&new, &directory.seed(&options.job))
 }

@@ -70,6 +70,15 @@ fn take_over_lock(path: &Path) -> Result<File, String> {
 impl InstanceDirectory {
     /// Creates the directory if its volume exists, and takes it over from any other agent.
     pub(crate) fn lock(disk: &Path, volume: &str, name: &str) -> Result<InstanceDirectory, String> {
+        InstanceDirectory::open(disk, volume, name, "agent.lock")
+    }
+
+    /// Like [`Self::lock`], for creating a seed directory while the agent runs on.
+    pub(crate) fn lock_for_seed(disk: &Path, volume: &str, name: &str) -> Result<Self, String> {
+        InstanceDirectory::open(disk, volume, name, "seed.lock")
+    }
+
+    fn open(disk: &Path, volume: &str, name: &str, lock_file: &str) -> Result<Self, String> {
         let volume = disk.join(volume);
         // Only jobs create a volume's directory, so an unmounted disk is never filled.
         let volume = volume.canonicalize().map_err(|error| {
@@ -84,7 +93,7 @@ impl InstanceDirectory {
         for directory in [&root, &logs] {
             durable_file::ensure_dir(directory, 0o700).map_err(cannot("create", directory))?;
         }
-        let lock = take_over_lock(&root.join("agent.lock"))?;
+        let lock = take_over_lock(&root.join(lock_file))?;
         let sockets = disk.join(SOCKETS);
         Ok(InstanceDirectory { data: root.join("data"), root, logs, sockets, lock })
     }
@@ -121,8 +130,12 @@ impl InstanceDirectory {
     }
 
     pub(crate) fn set_data_aside(&self) -> Result<(), String> {
+        if !self.data.exists() {
+            return Ok(());
+        }
         let seconds = crate::server_log::unix_time_us() / 1_000_000;
-        self.rename(&self.data, &self.root.join(format!("{SET_ASIDE_PREFIX}{seconds}")))
+        let mut paths = (seconds..).map(|at| self.root.join(format!("{SET_ASIDE_PREFIX}{at}")));
+        self.rename(&self.data, &paths.find(|path| !path.exists()).unwrap_or_default())
     }
 
     /// The directories with obsolete data, each with whether its time is up.

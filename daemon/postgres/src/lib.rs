@@ -6,11 +6,13 @@
 //! and no cluster key. Errors are returned as text for the operator.
 
 mod agent;
+mod control_file;
 mod crash_recovery;
 mod create_instance;
 mod daemon_pipes;
 mod disk_monitor;
 mod instance_directory;
+mod parameter_checks;
 mod primary_connection;
 pub mod programs;
 mod psql_session;

@@ -82,6 +82,8 @@ pub(crate) fn run_to_end(command: &mut Command, input: &str) -> Result<String, S
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    let fallback = || format!("{} ended with {}", program.display(), output.status);
-    Err(crate::server_log::last_error_line(&errors).unwrap_or_else(fallback))
+    // A few of PostgreSQL's early errors have no severity.
+    let last_line = || errors.lines().last().map(|line| line.chars().take(300).collect());
+    let error = crate::server_log::last_error_line(&errors).or_else(last_line);
+    Err(error.unwrap_or_else(|| format!("{} ended with {}", program.display(), output.status)))
 }

@@ -4,14 +4,16 @@
 //! it does not count against `max_connections`, so a full server still answers the agent.
 
 use crate::programs::PostgresPrograms;
-use crate::server_config::{SETTINGS_PARAMETER, quote_connection_value};
+use crate::server_config::{REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value};
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use tiebeam_core::database_failover::WalPosition;
+use tiebeam_databases::agent_protocol::LoadedServerConfig;
 use tiebeam_databases::agent_rules::observation::{
     ConnectedStandby, PostgresPollResult, ReplicationSettings,
 };
@@ -28,6 +30,8 @@ pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout
     -c log_replication_commands=off -c pg_stat_statements.track=none \
     -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
 
+/// PostgreSQL keeps `pending_restart` for a new parameter that has left the file again, so the query
+/// ignores such names.
 const PREPARE_POLL: &str = "PREPARE poll AS
     WITH startup AS (
         SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
@@ -37,6 +41,13 @@ const PREPARE_POLL: &str = "PREPARE poll AS
         ELSE pg_current_wal_flush_lsn() END - '0/0',
     'received_lsn', pg_last_wal_receive_lsn() - '0/0',
     'settings', current_setting($1, true),
+    'revision', current_setting($2, true)::bigint,
+    'pending_restart', CASE WHEN $3 THEN (
+        SELECT coalesce(json_object_agg(name, current_setting(name)), '{}')
+        FROM pg_settings WHERE pending_restart AND (
+            source = 'configuration file' OR name IN (SELECT name FROM pg_file_settings))) END,
+    'replay_lag_bytes', (SELECT greatest(latest_end_lsn - pg_last_wal_replay_lsn(), 0)
+        FROM pg_stat_wal_receiver),
     'is_replay_idle', EXISTS (
         SELECT FROM startup WHERE wait_event = 'RecoveryRetrieveRetryInterval'),
     'is_replay_paused', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryPause'),
@@ -56,6 +67,9 @@ struct PollQueryRow {
     lsn: u64,
     received_lsn: Option<u64>,
     settings: Option<String>,
+    revision: Option<u64>,
+    pending_restart: Option<BTreeMap<String, String>>,
+    replay_lag_bytes: Option<u64>,
     is_replay_idle: bool,
     is_replay_paused: bool,
     receiver: Option<(u32, Option<String>)>,
@@ -76,6 +90,11 @@ pub(crate) struct PsqlSession {
     is_poll_pending: bool,
     /// The process id of the WAL receiver in the last poll.
     pub wal_receiver: Option<u32>,
+    pub replay_lag_bytes: Option<u64>,
+    /// `None` makes the next poll read `pg_settings`, which is too slow for every poll.
+    pub loaded: Option<LoadedServerConfig>,
+    /// The revision and the settings in the last poll.
+    loaded_files: (Option<u64>, Option<String>),
 }
 
 /// A `psql` command for the superuser on the server's socket.
@@ -87,6 +106,11 @@ pub(crate) fn local_psql(programs: &PostgresPrograms, sockets: &Path, port: u16)
     command.env("PGOPTIONS", SESSION_OPTIONS).env("PGAPPNAME", "tiebeam-agent");
     command.args(["--set", "ON_ERROR_STOP=1", "--set", "VERBOSITY=terse"]);
     command
+}
+
+/// Quotes a string for SQL with `standard_conforming_strings`.
+pub(crate) fn sql_literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Parses an application name such as `n12` or `n12.8` into the node and the epoch.
@@ -120,8 +144,15 @@ impl PsqlSession {
             }
             let _ = sender.send(response);
         })?;
-        let mut session =
-            PsqlSession { child, responses, is_poll_pending: false, wal_receiver: None };
+        let mut session = PsqlSession {
+            child,
+            responses,
+            is_poll_pending: false,
+            wal_receiver: None,
+            replay_lag_bytes: None,
+            loaded: None,
+            loaded_files: (None, None),
+        };
         session.write(PREPARE_POLL);
         Ok(session)
     }
@@ -156,7 +187,9 @@ impl PsqlSession {
         written: &ReplicationSettings,
     ) -> Result<PostgresPollResult, PsqlQueryError> {
         if !self.is_poll_pending {
-            let queries = format!("IDENTIFY_SYSTEM;\nEXECUTE poll('{SETTINGS_PARAMETER}');");
+            let names = format!("'{SETTINGS_PARAMETER}', '{REVISION_PARAMETER}'");
+            let queries =
+                format!("IDENTIFY_SYSTEM;\nEXECUTE poll({names}, {});", self.loaded.is_none());
             self.write(&format!("{queries}\n\\echo {END_OF_RESPONSE}\n"));
         }
         let response = self.receive(Duration::from_secs(1));
@@ -173,7 +206,16 @@ impl PsqlSession {
         let mut lines = response.lines().rev().skip(1);
         let row: PollQueryRow = serde_json::from_str(lines.next()?).ok()?;
         let timeline = lines.next()?.split('|').nth(1)?.parse().ok()?;
-        let loaded = row.settings.and_then(|text| serde_json::from_str(&text).ok());
+        let loaded = row.settings.as_ref().and_then(|text| serde_json::from_str(text).ok());
+        let loaded_files = (row.revision, row.settings);
+        if let Some(pending_restart) = row.pending_restart {
+            let revision = row.revision.unwrap_or(0);
+            self.loaded = Some(LoadedServerConfig { revision, pending_restart });
+        } else if loaded_files != self.loaded_files {
+            self.loaded = None;
+        }
+        self.loaded_files = loaded_files;
+        self.replay_lag_bytes = row.replay_lag_bytes;
         let standby = |(name, state, priority, flushed): StatReplicationRow| {
             let (node, epoch) = parse_standby_name(&name)?;
             Some(ConnectedStandby {

@@ -2,8 +2,8 @@
 //!
 //! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
 
-use crate::cannot;
 use crate::instance_directory::InstanceDirectory;
+use crate::{cannot, control_file};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,9 @@ use tiebeamd_store::durable_file;
 /// A custom parameter that holds the [`ReplicationSettings`] as JSON. It shows which settings the
 /// server has loaded, and gives them to the next agent.
 pub(crate) const SETTINGS_PARAMETER: &str = "tiebeam.replication";
+
+/// A custom parameter that shows which revision of the configuration the server has loaded.
+pub(crate) const REVISION_PARAMETER: &str = "tiebeam.revision";
 
 /// Parameters that users may override.
 const DEFAULTS: [(&str, &str); 5] = [
@@ -134,13 +137,17 @@ pub(crate) fn write_config(
         ("listen_addresses", input.listen.clone()),
         ("log_directory", path("log")),
         ("port", input.port.to_string()),
+        (REVISION_PARAMETER, input.spec.revision.to_string()),
         ("ssl_cert_file", path("server.pem")),
         ("ssl_key_file", path("server.pem")),
         ("unix_socket_directories", format!("\"{}\"", directory.sockets.display())),
     ]);
     let chosen = input.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let own = own.iter().map(|(name, value)| (*name, value.as_str()));
-    let lines = render_parameters(DEFAULTS.into_iter().chain(chosen).chain(FIXED).chain(own));
+    // PostgreSQL reports a pending restart for a raised limit only if the file names the limit.
+    let limits = control_file::LIMITS.map(|(name, _, default)| (name, default));
+    let defaults = DEFAULTS.into_iter().chain(limits);
+    let lines = render_parameters(defaults.chain(chosen).chain(FIXED).chain(own));
     let text = format!("# Tiebeam's agent overwrites this file.\n{lines}");
     replace_if_different(&config_file(directory), &text)
 }

@@ -3,8 +3,9 @@
 //! Every process of a server has the data directory as its working directory. That identifies the
 //! processes even if a process id was reused, and excludes zombies.
 
+use crate::control_file::ControlFile;
 use crate::instance_directory::InstanceDirectory;
-use crate::programs::{PostgresPrograms, run_to_end};
+use crate::programs::PostgresPrograms;
 use crate::{cannot, server_config, server_log, timeline_files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -16,14 +17,6 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
 
-/// Limits that a standby needs at least as high as its control file has them: the parameter, its
-/// label in `pg_controldata`, and its default.
-const CONTROL_FILE_LIMITS: [(&str, &str, u64); 4] = [
-    ("max_connections", "max_connections setting:", 100),
-    ("max_worker_processes", "max_worker_processes setting:", 8),
-    ("max_prepared_transactions", "max_prepared_xacts setting:", 0),
-    ("max_locks_per_transaction", "max_locks_per_xact setting:", 64),
-];
 /// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
 const STOP_STEPS: [(Signal, Duration); 3] = [
     (Signal::SIGINT, Duration::from_secs(10)),
@@ -150,6 +143,7 @@ impl PostmasterProcess {
         directory: &InstanceDirectory,
         programs: &PostgresPrograms,
         input: &PostgresAgentInput,
+        control: &ControlFile,
     ) -> Result<(), String> {
         timeline_files::remove_unreached_history(&self.data)?;
         // PostgreSQL would take a zombie or a reused process id in these files for a live server.
@@ -166,11 +160,32 @@ impl PostmasterProcess {
             let path = self.data.join(name);
             File::create(&path).map_err(cannot("create", &path))?;
         }
+        self.spawn(directory, programs, &control.raised_limits(&input.parameters))
+    }
+
+    /// Starts a primary again that has just been stopped, with the configured limits.
+    pub(crate) fn start_as_primary(
+        &mut self,
+        directory: &InstanceDirectory,
+        programs: &PostgresPrograms,
+    ) -> Result<(), String> {
+        if ControlFile::read(&self.data, programs)?.state() != "shut down" {
+            return Err("PostgreSQL did not shut down cleanly to lower its limits".to_owned());
+        }
+        self.spawn(directory, programs, &[])
+    }
+
+    fn spawn(
+        &mut self,
+        directory: &InstanceDirectory,
+        programs: &PostgresPrograms,
+        options: &[String],
+    ) -> Result<(), String> {
         let log = directory.logs.join(server_log::STARTUP_LOG);
         let mut command = programs.command("postgres");
         command.arg("-D").arg(&self.data).process_group(0);
         command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
-        command.args(raised_limits(&self.data, programs, input)?);
+        command.args(options);
         command.stderr(File::create(&log).map_err(cannot("create", &log))?);
         // The server inherits the switch. Huge pages would only inflate the agent's own memory.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
@@ -181,20 +196,4 @@ impl PostmasterProcess {
         self.child = Some(child);
         Ok(())
     }
-}
-
-/// Options for the limits that are higher in the control file than in the configuration.
-fn raised_limits(
-    data: &Path,
-    programs: &PostgresPrograms,
-    input: &PostgresAgentInput,
-) -> Result<Vec<String>, String> {
-    let control = run_to_end(programs.command("pg_controldata").arg(data), "")?;
-    let option = |(name, label, default): (&str, &str, u64)| {
-        let stored = control.lines().find_map(|line| line.strip_prefix(label))?;
-        let stored: u64 = stored.trim().parse().ok()?;
-        let configured = input.parameters.get(name).map_or(Ok(default), |value| value.parse());
-        (stored > configured.ok()?).then(|| format!("--{name}={stored}"))
-    };
-    Ok(CONTROL_FILE_LIMITS.into_iter().filter_map(option).collect())
 }

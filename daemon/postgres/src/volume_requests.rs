@@ -1,18 +1,20 @@
 //! Performs one request of a job on a volume: an inspection, or a change of its directories.
 
 use crate::instance_directory::{InstanceDirectory, SOCKETS, disk_path, remove_tree};
+use crate::parameter_checks::{memory_bytes, refused_parameters, start_error};
 use crate::programs::{PostgresPrograms, installed_versions, run_to_end};
+use crate::psql_session::{local_psql, sql_literal};
 use crate::server_process::PostmasterProcess;
 use crate::{VolumeRequestInput, cannot, create_instance, disk_monitor, system_user};
 use nix::unistd::{AccessFlags, User, access};
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::node_requests::{
-    DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
+    AdminPasswordChange, DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
 };
 use tiebeamd_store::durable_file;
 
@@ -48,9 +50,16 @@ pub(crate) fn run_request() -> Result<(), String> {
         VolumeOperation::CheckParameters { version, parameters } => print_json(
             &refused_parameters(&PostgresPrograms::find(settings, *version)?, parameters),
         ),
+        VolumeOperation::CheckStart { directory, version, parameters } => {
+            let programs = PostgresPrograms::find(settings, *version)?;
+            print_json(&start_error(&programs, &disk.join(volume).join(directory), parameters)?)
+        }
+        VolumeOperation::SetAdminPassword(change) => {
+            set_admin_password(&PostgresPrograms::find(settings, change.version)?, &disk, change)
+        }
         VolumeOperation::CreateInstance(options) => {
             let programs = PostgresPrograms::find(settings, options.version)?;
-            let directory = InstanceDirectory::lock(&disk, volume, &options.directory)?;
+            let directory = InstanceDirectory::lock_for_seed(&disk, volume, &options.directory)?;
             create_instance::create_seed(&directory, &programs, options)
         }
         VolumeOperation::StopInstance { directory } => {
@@ -131,28 +140,26 @@ fn inspect(input: &VolumeRequestInput, disk: &Path, ports: &[u16]) -> DatabaseNo
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     });
     let measured = if entries.is_some() { directory.as_path() } else { disk };
-    let system = rustix::system::sysinfo();
     let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
     DatabaseNodeInspection {
         versions: installed_versions(&input.settings).into_keys().collect(),
         free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
-        memory_bytes: system.totalram.saturating_mul(system.mem_unit.into()),
+        memory_bytes: memory_bytes(),
         free_ports: ports.iter().copied().filter(is_free).collect(),
         directory,
         entries,
     }
 }
 
-/// PostgreSQL's error for each parameter that it refuses.
-fn refused_parameters(
+fn set_admin_password(
     programs: &PostgresPrograms,
-    parameters: &BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
-    let check = |(name, value): (&String, &String)| {
-        let mut command = programs.command("postgres");
-        command.args(["-C", "port", "-D", "/", "--config-file=/dev/null"]);
-        command.args(["-c", &format!("{name}={value}")]);
-        Some((name.clone(), run_to_end(&mut command, "").err()?))
-    };
-    parameters.iter().filter_map(check).collect()
+    disk: &Path,
+    change: &AdminPasswordChange,
+) -> Result<(), String> {
+    // The commit waits for a standby, so that a failover cannot bring the old password back.
+    let statements = format!(
+        "SET synchronous_commit = on;\nALTER ROLE {OWNER_ROLE} PASSWORD {};\n",
+        sql_literal(&change.password)
+    );
+    run_to_end(&mut local_psql(programs, &disk.join(SOCKETS), change.port), &statements).map(drop)
 }

@@ -9,12 +9,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_core::{State, config_tree};
 use tiebeam_databases::agent_protocol::{InstanceSpec, PostgresAgentInput};
-use tiebeam_databases::database_config::{
-    self, DatabasePasswords, PASSWORDS_KEY, ResolvedDatabase,
-};
+use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDatabase};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 
@@ -78,7 +76,7 @@ fn agent_input(
     let has_master = engine.cluster.online_leader().is_some();
     let spec = InstanceSpec::for_node(database, node, raft_id, has_master)?;
     // A held database may have lost its passwords in a restore, and its agents need none.
-    let passwords = open_passwords(engine, state, &database.name);
+    let passwords = postgres_process::open_passwords(engine, state, &database.name);
     let passwords = passwords.or(database.is_held().then(DatabasePasswords::default))?;
     let settings = engine.settings.load();
     let listen = settings.listen.ip();
@@ -96,14 +94,6 @@ fn agent_input(
         parameters: database.tuning_parameters(),
         superuser_password: passwords.superuser,
     })
-}
-
-/// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
-/// the cluster key yet.
-fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<DatabasePasswords> {
-    let sealed = state.config.get_by_segments(&[SECTION, name, PASSWORDS_KEY])?.to_sealed_value();
-    let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;
-    serde_json::from_slice(plain.expose()).ok()
 }
 
 async fn keep_agent_running(

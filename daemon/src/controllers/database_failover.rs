@@ -1,10 +1,13 @@
 //! The master's loop for databases: it collects the instances' statuses, and proposes the steps of
-//! failover. A step is a log entry and not a job, because a job could wait for a lock.
+//! failover. A step is a log entry and not a job, because a job could wait for a lock. The loop
+//! also starts the job that replaces a dead node by a reserve.
 
+use super::root_job_runner::{self, AutomaticRootJobRequest};
 use crate::background::database_agents::wait_for_database_change;
 use crate::cluster::peer_rpc;
 use crate::engine::Engine;
 use crate::engine::database_statuses::NodeInstanceStatuses;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +39,7 @@ async fn control_databases(engine: &Arc<Engine>) {
     let term = engine.applied.state().term;
     let mut polls: BTreeMap<u32, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut controllers: BTreeMap<String, DatabaseFailoverController> = BTreeMap::new();
+    let mut replacements: BTreeMap<(String, u32), AbortOnDropHandle<()>> = BTreeMap::new();
     let mut collected = engine.database_statuses.watch_collected();
     loop {
         let state = engine.applied.state();
@@ -44,7 +48,7 @@ async fn control_databases(engine: &Arc<Engine>) {
         }
         collected.mark_unchanged();
         let databases = database_config::databases(&state);
-        let nodes = Vec::from_iter(databases.values().flat_map(|one| one.instance_nodes()));
+        let nodes = Vec::from_iter(databases.values().flat_map(|one| one.agent_nodes()));
         polls.retain(|node, _| nodes.contains(node));
         for node in nodes {
             polls.entry(node).or_insert_with(|| {
@@ -54,6 +58,7 @@ async fn control_databases(engine: &Arc<Engine>) {
         controllers.retain(|id, _| state.databases.contains_key(id));
         let now_ms = u64::try_from(engine.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut proposals = Vec::new();
+        let mut dead_nodes = Vec::new();
         for (name, database) in databases {
             let Some(epoch) = database.failover.as_ref().map(|own| own.epoch) else { continue };
             let id = database.config.id.clone();
@@ -64,9 +69,16 @@ async fn control_databases(engine: &Arc<Engine>) {
                 controller.next_step(&health.database, &health.instances, now_ms, &node_name)
             {
                 tracing::info!(database = name, epoch, ?step, "a failover step is proposed");
-                let proposal = DatabaseStepProposal { name, id, epoch, step };
+                let proposal = DatabaseStepProposal { name: name.clone(), id, epoch, step };
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
             }
+            dead_nodes.extend(controller.node_to_replace(&health, now_ms).map(|node| (name, node)));
+        }
+        replacements.retain(|dead, _| dead_nodes.contains(dead));
+        for dead in dead_nodes {
+            replacements.entry(dead).or_insert_with_key(|(name, node)| {
+                AbortOnDropHandle::new(tokio::spawn(replace_node(engine, name, *node)))
+            });
         }
         // If a proposal is lost or refused, the next round decides again.
         futures_util::future::join_all(proposals).await;
@@ -76,6 +88,18 @@ async fn control_databases(engine: &Arc<Engine>) {
             () = wait_for_database_change(engine, &state) => {}
         }
     }
+}
+
+/// Starts `db_suspend_nodes`, and repeats it until the task is aborted.
+fn replace_node(engine: &Arc<Engine>, name: &str, node: u32) -> impl Future<Output = ()> + use<> {
+    let node_name = engine.applied.state().node_name(node);
+    let job = AutomaticRootJobRequest {
+        name: "db_suspend_nodes",
+        params: json!({"db_name": name, "node_list": [node.to_string()]}),
+        reason: format!("{node_name} has been offline for longer than volume_move_delay"),
+        held_device: None,
+    };
+    root_job_runner::retry_until_aborted(engine.clone(), job)
 }
 
 async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {

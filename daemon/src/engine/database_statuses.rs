@@ -58,6 +58,12 @@ impl DatabaseStatusTable {
         }
     }
 
+    /// The status of one of this node's agents, unless it is too old to decide anything.
+    pub fn fresh_local(&self, id: &str) -> Option<InstanceStatus> {
+        let (status, received) = self.lock_local().get(id).cloned()?;
+        (received.elapsed() <= STATUS_AGE_MAX).then_some(status)
+    }
+
     /// Waits briefly for a version other than `known`, and returns this node's statuses.
     pub async fn poll_local(&self, known: u64) -> NodeInstanceStatuses {
         let mut versions = self.local_version.subscribe();
@@ -119,7 +125,26 @@ impl Engine {
     /// Combines a database with the statuses that this master has collected.
     pub fn database_health(&self, state: &State, database: ResolvedDatabase) -> DatabaseHealth {
         let observe = |node| (node, self.observe_instance(state, &database.config.id, node));
-        let instances = database.instance_nodes().into_iter().map(observe).collect();
-        DatabaseHealth { database, instances }
+        let instance_nodes = database.instance_nodes();
+        let observed = database.agent_nodes().into_iter().map(observe);
+        let (instances, spares) = observed.partition(|(node, _)| instance_nodes.contains(node));
+        DatabaseHealth { database, instances, spares }
+    }
+
+    /// Whether this node's instance of a database takes writes, as far as this node can know.
+    pub fn is_writable_primary(&self, database: &ResolvedDatabase) -> bool {
+        let Some(state) = &database.failover else { return false };
+        let Some(status) = self.database_statuses.fresh_local(&database.config.id) else {
+            return false;
+        };
+        // A primary that has lost both the master and its standbys has probably been replaced.
+        let is_cut_off = self.cluster.online_leader().is_none()
+            && !state.synchronous.is_empty()
+            && !state.synchronous.iter().any(|node| status.standbys.contains_key(node));
+        state.primary == Some(self.identity.node_id)
+            && database.config.running
+            && status.role == InstanceRole::Primary
+            && status.is_open
+            && !is_cut_off
     }
 }

@@ -1,10 +1,14 @@
 //! Starts `tiebeamd postgres`, the child process that runs as the databases' system user.
 
+use super::Engine;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
+use tiebeam_core::database_failover::SECTION;
+use tiebeam_core::{State, config_tree};
+use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 use tiebeamd_postgres::{REQUEST, SUBCOMMAND, VolumeRequestInput};
 use tokio::io::AsyncWriteExt;
@@ -22,6 +26,19 @@ pub fn postgres_command(program: &Path, mode: &str) -> Command {
     command.env("MIMALLOC_PURGE_DELAY", "0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     command
+}
+
+/// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
+/// the cluster key yet.
+pub fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<DatabasePasswords> {
+    let open = |key: &str| {
+        let sealed = state.config.get_by_segments(&[SECTION, name, key])?.to_sealed_value();
+        engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()
+    };
+    let first: DatabasePasswords = serde_json::from_slice(open(PASSWORDS_KEY)?.expose()).ok()?;
+    let changed =
+        open(ADMIN_PASSWORD_KEY).and_then(|text| serde_json::from_slice(text.expose()).ok());
+    Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
 /// The standard input for one request. It may hold a password.

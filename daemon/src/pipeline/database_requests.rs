@@ -49,9 +49,10 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> 
     let deadline = Instant::now() + STATUS_WAIT;
     loop {
         let state = engine.applied.state();
-        let database = database_config::databases(&state).remove(name)?;
+        let database = database_config::database(&state, name)?;
         let health = engine.database_health(&state, database);
-        let is_known = health.instances.values().all(|one| one.is_offline || one.status.is_some());
+        let mut observed = health.instances.values().chain(health.spares.values());
+        let is_known = observed.all(|one| one.is_offline || one.status.is_some());
         if is_known || health.database.failover.is_none() || Instant::now() > deadline {
             return Some(health);
         }
@@ -91,8 +92,8 @@ async fn query_node(
 /// # Errors
 /// The request failed, or it would change something, which only a logged command may do.
 pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result<Value, String> {
-    use VolumeOperation::{CheckParameters, Inspect};
-    if !matches!(request.operation, Inspect { .. } | CheckParameters { .. }) {
+    use VolumeOperation::{CheckParameters, CheckStart, Inspect};
+    if !matches!(request.operation, Inspect { .. } | CheckParameters { .. } | CheckStart { .. }) {
         return Err("this request must be a command".to_owned());
     }
     let disk = engine.settings.load().databases.disks.get(&request.disk).cloned();
@@ -114,10 +115,22 @@ fn request_input(engine: &Engine, request: VolumeNodeRequest) -> Zeroizing<Vec<u
 }
 
 /// Makes a command run `tiebeamd postgres` with this request.
-pub fn prepare_volume_command(engine: &Engine, request: VolumeNodeRequest, spec: &mut CommandSpec) {
-    if let VolumeOperation::CreateInstance(options) = &request.operation {
-        spec.secrets = vec![Zeroizing::new(options.admin_password.clone())];
-    }
+pub fn prepare_volume_command(
+    engine: &Engine,
+    mut request: VolumeNodeRequest,
+    spec: &mut CommandSpec,
+) {
+    let password = match &mut request.operation {
+        VolumeOperation::CreateInstance(options) => {
+            let state = engine.applied.state();
+            let stored = || postgres_process::open_passwords(engine, &state, &options.database);
+            options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
+            options.admin_password.clone()
+        }
+        VolumeOperation::SetAdminPassword(change) => Some(change.password.clone()),
+        _ => None,
+    };
+    spec.secrets = password.into_iter().map(Zeroizing::new).collect();
     let program = engine.host.daemon_binary_path().to_string_lossy();
     let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
     spec.argv = argv.map(String::from).into();

@@ -231,6 +231,12 @@ impl DaemonApiService for ClientRpcService {
         })
     }
 
+    fn is_database_primary(&self, name: &str) -> bool {
+        let engine = self.engine();
+        let database = tiebeam_databases::database_config::database(&engine.applied.state(), name);
+        database.is_some_and(|database| engine.is_writable_primary(&database))
+    }
+
     fn liveness(&self) -> (bool, Value) {
         (true, json!({"live": true, "version": env!("CARGO_PKG_VERSION")}))
     }

@@ -65,8 +65,9 @@ impl DatabaseWorld {
             now_ms: self.now_ms,
             spec_received_ms: agent.spec_received_ms,
             has_data_directory: node.wal.is_some(),
-            has_seed_directory: node.has_seed,
+            has_seed_directory: node.seeds.contains(&agent.spec.failover.seed),
             server,
+            has_raised_limits: node.server.as_ref().is_some_and(|own| own.has_raised_limits),
             settings: node.written.clone(),
             checkpoint: agent.checkpoint,
             ready_primary: agent.ready_primary,
@@ -81,8 +82,10 @@ impl DatabaseWorld {
         let node = &mut self.nodes[id as usize];
         match action {
             PostgresAgentAction::InstallSeed => {
-                node.wal = Some(vec![WalRecord { timeline: 1, id: 0 }]);
-                node.has_seed = false;
+                node.wal = Some(vec![WalRecord { timeline: 1, id: self.next_id }]);
+                node.seeds.remove(&agent.spec.failover.seed);
+                node.was_primary = false;
+                self.next_id += 1;
             }
             PostgresAgentAction::Start(settings) => {
                 // The crash recovery of a former primary adds a checkpoint to its own timeline.
@@ -91,12 +94,19 @@ impl DatabaseWorld {
                     wal.push(WalRecord { timeline: wal[wal.len() - 1].timeline, id: self.next_id });
                     self.next_id += 1;
                 }
-                let length = wal.len();
-                let replayed = length.saturating_sub(self.dice.random_below(30) as usize).max(1);
-                let loaded = settings.clone();
-                let server = ModelServer { loaded, replayed, ..ModelServer::default() };
-                node.server = Some(ModelServer { commits_wait: true, ..server });
+                let unreplayed = self.dice.random_below(30) as usize;
+                node.server = Some(ModelServer {
+                    replayed: wal.len().saturating_sub(unreplayed).max(1),
+                    has_raised_limits: self.dice.one_in(5),
+                    ..ModelServer::started_with(&settings)
+                });
                 node.written = settings;
+            }
+            PostgresAgentAction::RestartWithLowerLimits => {
+                let base = node.server.as_ref().expect("a server to restart").base;
+                let started = ModelServer::started_with(&node.written);
+                node.server = Some(ModelServer { is_primary: true, base, ..started });
+                self.count("lower limits");
             }
             PostgresAgentAction::StopFast
             | PostgresAgentAction::StopImmediately
@@ -121,22 +131,19 @@ impl DatabaseWorld {
             PostgresAgentAction::Checkpoint { generation } => {
                 agent.checkpoint = Some(RequestedCheckpoint { generation, is_done: false });
             }
-            PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_) => {
-                assert!(node.server.is_none(), "a running server is overwritten");
-                let until = self.now_ms + self.dice.random_below(3000);
-                match self.ready_primary_wal(id, &agent.spec) {
-                    Some(wal) => agent.copy = Some((wal.clone(), agent.spec.clone(), until)),
-                    None if action == PostgresAgentAction::Rewind => {
-                        agent.rules.note_rewind_not_begun();
-                    }
-                    None => agent.rules.note_copy_failure(self.now_ms),
-                }
-                self.count(if action == PostgresAgentAction::Rewind {
-                    "rewind"
-                } else {
-                    "rebuild"
-                });
-            }
+            PostgresAgentAction::Rewind => self.copy_from_primary(id, agent, true),
+            PostgresAgentAction::Rebuild(_) => self.copy_from_primary(id, agent, false),
         }
+    }
+
+    fn copy_from_primary(&mut self, id: u32, agent: &mut ModelAgent, is_rewind: bool) {
+        assert!(self.nodes[id as usize].server.is_none(), "a running server is overwritten");
+        let until = self.now_ms + self.dice.random_below(3000);
+        match self.ready_primary_wal(id, &agent.spec) {
+            Some(wal) => agent.copy = Some((wal.clone(), agent.spec.clone(), until)),
+            None if is_rewind => agent.rules.note_rewind_not_begun(),
+            None => agent.rules.note_copy_failure(self.now_ms),
+        }
+        self.count(if is_rewind { "rewind" } else { "rebuild" });
     }
 }

@@ -1,9 +1,7 @@
-//! The random faults and operator actions, and the calm period at the end of a run.
+//! The random faults, and the calm period at the end of a run.
 
 use super::world::{DatabaseWorld, NODES};
-use tiebeam_core::database_failover::{DatabaseFailoverStep, RequiredElectionReports};
 use tiebeam_databases::agent_rules::InstanceMetadata;
-use tiebeam_databases::database_health::DatabaseHealth;
 
 impl DatabaseWorld {
     pub fn inject_fault(&mut self) {
@@ -16,7 +14,7 @@ impl DatabaseWorld {
         }
         let id = if self.dice.one_in(2) { last } else { self.dice.random_below(3) as u32 };
         let until = self.now_ms + self.dice.random_below(12_000);
-        let kind = self.dice.random_below(100);
+        let kind = self.dice.random_below(110);
         let other = (id as usize + 1 + self.dice.random_below(2) as usize) % 3;
         let is_last_copy = self.nodes_with_data().iter().all(|node| *node == id);
         let node = &mut self.nodes[id as usize];
@@ -69,69 +67,14 @@ impl DatabaseWorld {
         self.note(format!("{name}: node {id}, other {other}, until {until}"));
     }
 
-    fn act_as_operator(&mut self) -> &'static str {
-        let config = self.database().config.clone();
-        let is_held = self.failover().held;
-        match self.dice.random_below(10) {
-            _ if is_held || !config.running => self.start_or_elect(false),
-            0 => self.start_or_elect(true),
-            1 => self.recover_cluster(),
-            2 | 3 => {
-                self.set_config(&tiebeam_databases::database_config::DatabaseConfig {
-                    running: false,
-                    ..config
-                });
-                "db_stop"
-            }
-            _ => self.start_or_elect(false),
-        }
-    }
-
-    /// Does what `db_start` or `db_failover` does.
-    fn start_or_elect(&mut self, force: bool) -> &'static str {
-        let mut config = self.database().config.clone();
-        let state = self.failover().clone();
-        if !std::mem::replace(&mut config.running, true) {
-            self.set_config(&config);
-            return "db_start";
-        }
-        let instances = self.observed_instances();
-        let statuses = || instances.values().filter_map(|instance| instance.status.as_ref());
-        let needs = match (force, state.held) {
-            (true, _) => RequiredElectionReports::Any,
-            (false, true) if statuses().count() < instances.len() => return "declined",
-            (false, true) => RequiredElectionReports::All,
-            (false, false) => RequiredElectionReports::Usual,
-        };
-        let above = statuses().map(|status| status.data_epoch).max().unwrap_or(0);
-        let step = DatabaseFailoverStep::Elect { prefer: None, needs, above, why: String::new() };
-        self.proposals.push((state.epoch, step, self.now_ms));
-        "db_failover"
-    }
-
-    /// Replaces State by an older one, as `recover` and `restore` can. All nodes join again.
-    fn recover_cluster(&mut self) -> &'static str {
-        let back = self.dice.random_below(8) as usize;
-        let older = &self.log[self.log.len().saturating_sub(1 + back).max(1)];
-        let mut state = older.failover.clone().expect("a seeded database");
-        state.held = true;
-        self.state.databases.insert("id".into(), state);
-        self.append_to_log();
-        self.proposals.clear();
-        self.master = None;
-        for node in &mut self.nodes {
-            node.raft_id += 1;
-            node.daemon_down_until = self.now_ms + 1000 + self.dice.random_below(5000);
-            node.applied = None;
-        }
-        "recover"
-    }
-
     /// Ends all faults, and waits until the database could fail over again. The operator forces an
     /// election only if a disk was emptied.
     pub fn heal_and_recover(&mut self) -> Result<(), String> {
         self.note("all faults end".to_owned());
         let may_force = self.counts.contains_key("empty the disk");
+        let mut config = self.database().config.clone();
+        config.resume_nodes(&NODES);
+        self.set_config(&config);
         for tick in 1..=4000 {
             let needs_operator = self.failover().held || !self.database().config.running;
             if tick % 200 == 0 && needs_operator {
@@ -140,10 +83,10 @@ impl DatabaseWorld {
                 self.start_or_elect(true);
             }
             self.tick()?;
-            let database = self.database().clone();
-            let standby_count = database.config.active.len() - 1;
-            let health = DatabaseHealth { database, instances: self.observed_instances() };
-            if health.is_failover_ready() && self.failover().quorum.len() == standby_count {
+            let health = self.health();
+            let is_in_place =
+                |node: &u32| *node == self.failover().last || health.has_caught_up(*node);
+            if health.is_failover_ready() && config.active.iter().all(is_in_place) {
                 return Ok(());
             }
         }

@@ -3,6 +3,7 @@
 
 mod agent_driver;
 mod faults;
+mod operator;
 mod postgres_model;
 mod weakened_rules;
 mod world;
@@ -43,7 +44,9 @@ fn invariants_hold_and_the_database_recovers() {
         }
     }
     println!("{totals:?}");
-    for name in ["commit", "elected", "elected by all", "forced", "rewind", "rebuild", "strict"] {
+    let failover = ["commit", "elected", "elected by all", "forced", "rewind", "rebuild", "strict"];
+    let changes = ["db_switchover", "db_restart", "db_resume_nodes", "db_reset", "lower limits"];
+    for name in failover.into_iter().chain(changes) {
         assert!(totals.contains_key(name), "no seed had: {name}");
     }
 }

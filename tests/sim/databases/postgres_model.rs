@@ -36,6 +36,7 @@ pub struct ModelServer {
     /// The base of the data when the server was promoted.
     pub base: u64,
     pub accepts_connections: bool,
+    pub has_raised_limits: bool,
     pub loaded: ReplicationSettings,
     /// Whether commits wait. It follows `loaded` only when the checkpointer runs.
     pub commits_wait: bool,
@@ -49,6 +50,10 @@ pub struct ModelServer {
 }
 
 impl ModelServer {
+    pub fn started_with(settings: &ReplicationSettings) -> ModelServer {
+        ModelServer { loaded: settings.clone(), commits_wait: true, ..ModelServer::default() }
+    }
+
     pub fn run_checkpointer(&mut self) {
         self.commits_wait = self.loaded.synchronous != SynchronousStandbyNames::Off;
     }

@@ -49,7 +49,8 @@ pub struct ModelNode {
     pub agent: Option<ModelAgent>,
     pub metadata: InstanceMetadata,
     pub wal: Option<Wal>,
-    pub has_seed: bool,
+    /// The jobs whose empty data directories wait to be moved into place.
+    pub seeds: BTreeSet<String>,
     pub was_primary: bool,
     pub written: ReplicationSettings,
     pub server: Option<ModelServer>,
@@ -83,7 +84,7 @@ pub struct DatabaseWorld {
 impl DatabaseWorld {
     pub fn new(seed: u64, weakened: Option<WeakenedRule>) -> DatabaseWorld {
         let mut state = fixture::single_node_state();
-        state.feature_level = feature_level::DATABASES;
+        state.feature_level = feature_level::DATABASE_CHANGES;
         let mut world = DatabaseWorld {
             dice: SeededRng::new(seed),
             weakened,
@@ -107,12 +108,17 @@ impl DatabaseWorld {
         let tree = world.state.config.set(&path(&["volumes", "v"]), &volume, 1);
         world.state.config = tree.expect("a volume");
         let strict = world.dice.one_in(4);
-        let active = NODES[..if world.dice.one_in(4) { 2 } else { 3 }].to_vec();
-        let config = DatabaseConfig { running: true, strict, active, ..DatabaseConfig::default() };
+        let (active, reserve) = NODES.split_at(if world.dice.one_in(4) { 2 } else { 3 });
+        let config = DatabaseConfig {
+            running: true,
+            strict,
+            active: active.to_vec(),
+            reserve: reserve.to_vec(),
+            ..DatabaseConfig::default()
+        };
         world.set_config(&DatabaseConfig { id: "id".into(), volume: "v".into(), ..config });
-        world.nodes[0].has_seed = true;
+        world.nodes[0].seeds.insert("1.1".into());
         world.apply(0, DatabaseFailoverStep::Seeded { node: 0, timeline: 1, job: "1.1".into() });
-        world.live_base = world.failover().base;
         if strict {
             world.count("strict");
         }
@@ -147,7 +153,7 @@ impl DatabaseWorld {
         self.append_to_log();
     }
 
-    fn apply(&mut self, epoch: u32, step: DatabaseFailoverStep) {
+    pub fn apply(&mut self, epoch: u32, step: DatabaseFailoverStep) {
         let before = self.state.databases.get("id").cloned().unwrap_or_default();
         let proposal =
             DatabaseStepProposal { name: "db".into(), id: "id".into(), epoch, step: step.clone() };
@@ -160,6 +166,10 @@ impl DatabaseWorld {
         }
         self.note(format!("epoch {epoch}: {step:?}"));
         self.append_to_log();
+        if matches!(step, DatabaseFailoverStep::Seeded { .. }) {
+            self.acknowledged.clear();
+            self.live_base = self.failover().base;
+        }
         if !matches!(step, DatabaseFailoverStep::Elected { .. }) {
             return;
         }

@@ -4,16 +4,13 @@ TIEBEAM_SCREENSHOTS names a folder for pictures of the pages.
 """
 
 import contextlib
-import os
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, row, shown_job, start_script, visit
+from lab.browser import Profile, button, findings, row, shown_job, start_script, visit
 from lab.cluster import PASSWORD, wait_for
 
-LOOKS = {"dark": ("dark", 1280), "narrow": ("light", 390), "light": ("light", 1280)}
 # The address of each page, and a text that comes with its last values.
 PAGES = {
     "overview": ("", "40 %"),
@@ -31,8 +28,6 @@ PAGES = {
     "history": ("history", "app/web"),
     "permits": ("permits", "Apply the plan"),
 }
-FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations.flatMap(
-    (rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""
 WATCH_FOCUS = """() => {
     const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
     window.unreached = new Set(all.filter((one) => one.checkVisibility() && !one.disabled));
@@ -86,21 +81,6 @@ def day(site, cluster):
 def page(browser, cluster, day):
     with contextlib.closing(Profile(browser)) as profile:
         yield profile.open(cluster.master())
-
-
-def findings(page, name, node_modules):
-    found = []
-    page.evaluate((node_modules / "axe-core/axe.min.js").read_text())
-    for look, (scheme, width) in LOOKS.items():
-        page.emulate_media(color_scheme=scheme)
-        page.set_viewport_size({"width": width, "height": 720})
-        if folder := os.environ.get("TIEBEAM_SCREENSHOTS"):
-            path = Path(folder, f"{look}-{name}.png")
-            page.screenshot(path=path, full_page=True, caret="initial")
-        found += [f"{look}: {finding}" for finding in page.evaluate(FINDINGS)]
-        if page.evaluate("document.documentElement.scrollWidth") > width:
-            found.append(f"{look}: the page is wider than the window")
-    return "\n".join(found)
 
 
 @pytest.mark.parametrize("name", PAGES)

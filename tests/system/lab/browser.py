@@ -2,12 +2,17 @@
 
 import contextlib
 import getpass
+import os
+from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
 
 from .cluster import PASSWORD, PATIENCE, need
 
 COMMANDS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
+LOOKS = {"dark": ("dark", 1280), "narrow": ("light", 390), "light": ("light", 1280)}
+FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations.flatMap(
+    (rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""
 
 
 @contextlib.contextmanager
@@ -100,3 +105,19 @@ def printed(cluster, folder, content):
     job = start_script(cluster.client, cluster.master(), f"cat {folder}/text")
     cluster.result(job).check()
     return f"jobs/{job}"
+
+
+def findings(page, name, node_modules):
+    """The violations of accessibility and width, in each colour scheme and window size."""
+    found = []
+    page.evaluate((node_modules / "axe-core/axe.min.js").read_text())
+    for look, (scheme, width) in LOOKS.items():
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 720})
+        if folder := os.environ.get("TIEBEAM_SCREENSHOTS"):
+            path = Path(folder, f"{look}-{name}.png")
+            page.screenshot(path=path, full_page=True, caret="initial")
+        found += [f"{look}: {finding}" for finding in page.evaluate(FINDINGS)]
+        if page.evaluate("document.documentElement.scrollWidth") > width:
+            found.append(f"{look}: the page is wider than the window")
+    return "\n".join(found)

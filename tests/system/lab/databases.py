@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 import psycopg
+import tiebeam
 
 from .cluster import PASSWORD, PATIENCE, Cluster, lacking, wait_for
 from .network import private_network
@@ -194,17 +195,17 @@ class Database:
             return info["state"] == "running" and not info["info"].count(" is ") + missing(info)
 
         def missing(info):
-            lags = [one["lag_bytes"] for one in info["instances"]]
+            lags = [one["lag_bytes"] for one in _active(info)]
             return None in lags or (synchronous and not self._are_all_in_quorum(info))
 
         info = self.wait("all instances stream", lambda info: is_complete(_without_notes(info)))
-        nodes = [self.cluster.node(one["node"]) for one in info["instances"]]
+        nodes = [self.cluster.node(one["node"]) for one in _active(info)]
         return sorted(nodes, key=lambda node: node.name != info["primary"])
 
     def _are_all_in_quorum(self, info):
         with contextlib.suppress(psycopg.OperationalError):
             names = self.sql("show synchronous_standby_names")[0][0]
-            is_named = names.count('"n') == len(info["instances"]) - 1
+            is_named = names.count('"n') == len(_active(info)) - 1
             return is_named and self.info()["failover_ready"]
         return False
 
@@ -221,6 +222,18 @@ class Database:
             cursor = session.execute(statement)
             return cursor.fetchall() if cursor.description else None
 
+    def setting(self, name, node=None):
+        return self.sql(f"show {name}", node)[0][0]
+
+    def refusal(self, job, **params):
+        """The text with which a call is refused, or its job is declined."""
+        try:
+            result = self.exec(job, **params)
+        except tiebeam.InvalidParameter as error:
+            return f"{error} {error.hint}"
+        assert result.name == "DECLINED", result
+        return result.description
+
     def numbers(self, node=None):
         return {row[0] for row in self.sql("select n from numbers", node)}
 
@@ -231,9 +244,14 @@ class Database:
         return [row[1:4] for row in rows if row[2].startswith("database_")]
 
 
+def _active(info):
+    return [one for one in info["instances"] if one["name"] in info["nodes"]["active"]]
+
+
 def _without_notes(info):
     """Drops the problems that do not concern an instance's role."""
-    notes = [text for text in info["info"].split(". ") if not text.startswith("on n")]
+    is_note = ("on n", "a restart is pending", "a standby is missing while")
+    notes = [text for text in info["problems"] if not text.startswith(is_note)]
     return info | {"info": ". ".join(notes)}
 
 
@@ -292,6 +310,12 @@ class Writers:
             return wait_for("a commit", first_end, pause=0.02)
         except AssertionError as error:
             raise AssertionError(self.database.report(self.database.info())) from error
+
+    def longest_gap(self, since):
+        """The longest time between two acknowledged commits, from this time until now."""
+        self.wait_for_commit()
+        ends = [since, *sorted(ended for _, ended in self.times if ended > since)]
+        return max(later - earlier for earlier, later in itertools.pairwise(ends))
 
     def lost(self):
         """The acknowledged numbers that the database lacks, once all its instances are equal."""

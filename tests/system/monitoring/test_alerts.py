@@ -56,7 +56,15 @@ SERIES = {
     "disk_bytes": (100 * GIB, None),
     "disk_free_bytes": (50 * GIB, GIB),
     "disk_reserve_bytes": (GIB // 16, f"{GIB // 16} 0+0"),
+    "database_wanted": (1, None),
+    "database_writable": (1, 0),
+    "database_failover_wanted": (1, None),
+    "database_failover_ready": (1, 0),
+    "database_timeline": (2, "2x30 3+0"),
+    "database_disk_bytes": (100 * GIB, None),
+    "database_free_bytes": (50 * GIB, 9 * GIB),
 }
+MASTER_ONLY = ("wanted", "writable", "failover_ready")
 
 
 def scraped(troubled):
@@ -69,7 +77,8 @@ def scraped(troubled):
             value = 0 if name == "is_master" and node != "n11" else value
             metric = name if name == "up" else f"tiebeam_{name}"
             more = ',outcome="indeterminate"' if name == "jobs_total" else ""
-            if value is not None:
+            more += ',database="shop"' if name.startswith("database_") else ""
+            if value is not None and (node == "n11" or not name.endswith(MASTER_ONLY)):
                 steps = value if isinstance(value, str) else f"{value}+0"
                 yield {"series": f"{metric}{{{labels}{more}}}", "values": f"{steps}x150"}
 
@@ -102,4 +111,4 @@ def test_each_rule_fires_on_the_trouble_of_its_first_metric(tmp_path):
         troubled = next(name for name in names if SERIES[name][1] is not None)
         alone.write_text(json.dumps({"groups": [{"name": "one", "rules": [rule]}]}))
         assert "SUCCESS" in promtool(tmp_path, alone, case(troubled, [rule["alert"]]))
-    print(f"{len(rules)} rules fire")
+    print(f"{len(rules)} rules fire: {' '.join(rule['alert'] for rule in rules)}")

@@ -4,6 +4,7 @@ pub mod cancel;
 pub mod completion;
 pub mod config;
 pub mod console;
+pub mod databases;
 pub mod devices;
 pub mod devices_import;
 pub mod exec;
@@ -52,7 +53,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 23] = [
+pub static COMMANDS: [SubcommandEntry; 24] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
@@ -67,6 +68,7 @@ pub static COMMANDS: [SubcommandEntry; 23] = [
     subcommand_entry::<help::HelpCommand>(),
     subcommand_entry::<config::ConfigCommand>(),
     subcommand_entry::<status::ClusterStatusCommand>(),
+    subcommand_entry::<databases::DatabasesCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<console::OpenConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),

@@ -25,12 +25,26 @@ impl State {
         let is_running = config.leaf_child_value("running") == Some(&Value::Bool(true));
         let before = self.databases.get(id).cloned();
         let current_epoch = before.as_ref().map_or(0, |before| before.epoch);
-        if self.feature_level < feature_level::DATABASES || *epoch != current_epoch {
+        let needed_level = match step {
+            DatabaseFailoverStep::Restart { .. } => feature_level::DATABASE_CHANGES,
+            DatabaseFailoverStep::Seeded { .. } if before.is_some() => {
+                feature_level::DATABASE_CHANGES
+            }
+            _ => feature_level::DATABASES,
+        };
+        if self.feature_level < needed_level || *epoch != current_epoch {
             return ApplyResult::Stale;
         }
         match (before, step) {
             (None, DatabaseFailoverStep::Seeded { node, timeline, job }) => {
                 let mut seeded = DatabaseFailoverState::seeded(*node, *timeline, job, entry.index);
+                seeded.unwritable_since_us = self.clock_us;
+                self.databases.insert(id.clone(), seeded);
+            }
+            (Some(before), DatabaseFailoverStep::Seeded { node, timeline, job })
+                if !is_running && !before.held =>
+            {
+                let mut seeded = before.reseeded(*node, *timeline, job, entry.index);
                 seeded.unwritable_since_us = self.clock_us;
                 self.databases.insert(id.clone(), seeded);
             }
@@ -141,7 +155,7 @@ mod tests {
     #[test]
     fn a_running_database_is_neither_seeded_again_nor_deleted_unless_it_is_held() {
         let mut state = state_with_running_database();
-        state.feature_level = feature_level::DATABASES;
+        state.feature_level = feature_level::DATABASE_CHANGES;
         apply_next_entry(&mut state, proposal("a", 0, seeded()));
         let confirmed = DatabaseFailoverStep::Confirmed { generation: 1 };
         let (_, effects) = apply_next_entry(&mut state, proposal("a", 2, confirmed));
@@ -152,5 +166,27 @@ mod tests {
         state.hold_databases();
         apply_next_entry(&mut state, proposal("a", 2, DatabaseFailoverStep::Deleted));
         assert!(state.databases.is_empty());
+    }
+
+    #[test]
+    fn restart_and_reset_need_their_level_and_apply_once() {
+        let restart =
+            DatabaseFailoverStep::Restart { node: 11, number: 1, prefer: None, why: String::new() };
+        for step in [restart, seeded()] {
+            let mut state = single_node_state();
+            let stopped = json!({"id": "a", "running": false});
+            state.config = state.config.set(&path(&[SECTION, "shop"]), &stopped, 1).unwrap();
+            state.feature_level = feature_level::DATABASES;
+            apply_next_entry(&mut state, proposal("a", 0, seeded()));
+            for (level, expected) in [
+                (feature_level::DATABASES, ApplyResult::Stale),
+                (feature_level::DATABASE_CHANGES, ApplyResult::Done),
+                (feature_level::DATABASE_CHANGES, ApplyResult::Stale),
+            ] {
+                state.feature_level = level;
+                let (result, _) = apply_next_entry(&mut state, proposal("a", 2, step.clone()));
+                assert_eq!(result, expected, "{step:?}");
+            }
+        }
     }
 }

@@ -54,6 +54,8 @@ pub struct InstanceMetadata {
     /// Whether a rewind or the replacement of the data directory began and did not end.
     pub is_incomplete: bool,
     pub has_superuser_password: bool,
+    /// The number of the last requested restart for which the server has stopped.
+    pub restart: u64,
 }
 
 /// The agent's state machine. Only `metadata` outlives the process.
@@ -69,6 +71,8 @@ pub struct PostgresAgentRules {
     /// The number of crashes and failed actions since the instance last worked.
     failures: u32,
     retry_at_ms: u64,
+    /// The revision of the configuration in the last spec.
+    revision: u64,
     master_seen_ms: u64,
     standby_seen_ms: u64,
     streaming_since_ms: Option<u64>,
@@ -120,6 +124,11 @@ impl PostgresAgentRules {
         }
         let is_spec_fresh = seen.now_ms - seen.spec_received_ms < SPEC_AGE_MAX_MS;
         self.update_timers(spec, seen, is_spec_fresh);
+        // A new configuration may have removed the cause of the failures.
+        if std::mem::replace(&mut self.revision, spec.revision) != spec.revision {
+            self.failures = 0;
+            self.retry_at_ms = 0;
+        }
         let is_spec_older =
             spec.failover.base == self.metadata.base && spec.failover.epoch < self.metadata.epoch;
         let action = if spec.failover.held {
@@ -205,18 +214,22 @@ impl PostgresAgentRules {
         seen: &InstanceObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
-        if state.last == spec.node && seen.has_seed_directory && !seen.has_data_directory {
-            self.metadata.reported = (state.won_epoch, spec.raft_id);
-            self.update_metadata(spec, seen);
-            return Some(PostgresAgentAction::InstallSeed);
+        if state.last == spec.node && state.is_last_seeded() && seen.has_seed_directory {
+            return Some(self.install_seed(spec, seen));
         }
         self.update_metadata(spec, seen);
+        if seen.is_stopped() {
+            self.metadata.restart = state.restart_count(spec.node);
+        }
         if !spec.running {
             return self.stop(spec, seen);
         }
         self.stop_requested_ms = None;
         // The next start takes the higher limits from the control file.
         if seen.poll().is_some_and(|poll| poll.is_replay_paused) && !self.may_be_primary(seen) {
+            return Some(PostgresAgentAction::StopFast);
+        }
+        if self.is_restart_due(spec, seen) {
             return Some(PostgresAgentAction::StopFast);
         }
         if state.primary == Some(spec.node) {
@@ -230,6 +243,28 @@ impl PostgresAgentRules {
             None => self.report_position(spec, seen),
             Some(primary) => self.run_as_standby(primary, spec, seen),
         }
+    }
+
+    fn install_seed(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> PostgresAgentAction {
+        if !seen.is_stopped() {
+            return PostgresAgentAction::StopImmediately;
+        }
+        let reported = (spec.failover.won_epoch, spec.raft_id);
+        self.metadata = InstanceMetadata { reported, ..InstanceMetadata::default() };
+        self.update_metadata(spec, seen);
+        PostgresAgentAction::InstallSeed
+    }
+
+    /// A requested restart waits for the end of an election, and a deposed primary stops faster.
+    fn is_restart_due(&self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
+        let Some(primary) = spec.failover.primary else { return false };
+        self.metadata.restart != spec.failover.restart_count(spec.node)
+            && seen.poll().is_some()
+            && (primary == spec.node || !self.may_be_primary(seen))
     }
 
     fn update_metadata(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) {
@@ -282,7 +317,7 @@ impl PostgresAgentRules {
         // The primary stops first, so that the standbys get its shutdown checkpoint.
         let waited_ms = seen.now_ms - *self.stop_requested_ms.get_or_insert(seen.now_ms);
         let is_streaming = seen.poll().is_some_and(|poll| poll.is_streaming);
-        (!is_streaming || waited_ms >= PRIMARY_STOP_WAIT_MS)
+        (spec.is_spare || !is_streaming || waited_ms >= PRIMARY_STOP_WAIT_MS)
             .then_some(PostgresAgentAction::StopFast)
     }
 
@@ -317,6 +352,7 @@ impl PostgresAgentRules {
             epoch: spec.failover.epoch,
             copied_in_epoch: spec.failover.epoch,
             has_superuser_password: true,
+            restart: self.metadata.restart,
             ..InstanceMetadata::default()
         };
         self.in_epoch = AgentEpochProgress {
@@ -362,6 +398,7 @@ impl PostgresAgentRules {
             is_open: primary.is_some_and(|poll| poll.has_loaded_settings && seen.settings.is_open),
             standbys: lags.collect(),
             error: self.stall_error(spec, seen),
+            restart: self.metadata.restart,
             timeline: seen.poll().map(|poll| poll.position.timeline),
             ..InstanceStatus::default()
         }

@@ -101,7 +101,7 @@ pub struct InstanceObservation {
     /// The time at which the daemon last sent the spec.
     pub spec_received_ms: u64,
     pub has_data_directory: bool,
-    /// Whether the directory that `db_create` built has not been moved into place yet.
+    /// Whether the directory that a job created has not been moved into place yet.
     pub has_seed_directory: bool,
     pub server: PostgresServerState,
     /// The settings that were written last.
@@ -112,6 +112,9 @@ pub struct InstanceObservation {
     /// Whether the server has stopped answering for too long.
     pub is_server_hung: bool,
     pub free_bytes: Option<u64>,
+    /// Whether the server was started with a higher limit than the configured one, because a
+    /// standby needs the limits of its last primary.
+    pub has_raised_limits: bool,
 }
 
 impl InstanceObservation {
@@ -129,7 +132,7 @@ impl InstanceObservation {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PostgresAgentAction {
-    /// Moves the directory that `db_create` built into place.
+    /// Moves the directory that a job created into place, and sets any old data aside.
     InstallSeed,
     /// Starts the server as a standby.
     Start(ReplicationSettings),
@@ -146,6 +149,9 @@ pub enum PostgresAgentAction {
         from: u32,
         epoch: u32,
     },
+    /// Shuts the promoted server down cleanly, and starts it with the configured limits. This is
+    /// the only start as a primary.
+    RestartWithLowerLimits,
     SetSuperuserPassword,
     /// Starts a checkpoint in the background.
     Checkpoint {

@@ -36,6 +36,11 @@ impl PostgresAgentRules {
             if poll.in_recovery {
                 return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
             }
+            // Only a primary can lower the limits, and it has no clients before its first settings.
+            let is_unconfigured = seen.settings == ReplicationSettings::default();
+            if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
+                return Some(PostgresAgentAction::RestartWithLowerLimits);
+            }
             return self.manage_primary(spec, seen, poll);
         }
         let has_won = self.metadata.reported == (epoch, spec.raft_id)

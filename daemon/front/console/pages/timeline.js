@@ -14,7 +14,7 @@ const localizeTimes = (text) =>
     .map((segment, index) => (index % 2 && Date.parse(segment) ? time(segment) : segment));
 
 /** @type {import("../view/widgets.js").Column[]} */
-const COLUMNS = [
+export const TIMELINE_COLUMNS = [
   { head: withZone("Time"), cell: (row) => time(row.time) },
   { head: "Who", cell: (row) => row.who, wide: true },
   {
@@ -54,7 +54,7 @@ export function timeline({ query }) {
           ${answers.map((/** @type {string} */ text) => html`<p>${localizeTimes(text)}</p>`)}
         </div>
         ${card("", [
-          table(COLUMNS, [...rows].reverse(), "Nothing happened in this period."),
+          table(TIMELINE_COLUMNS, [...rows].reverse(), "Nothing happened in this period."),
           left_out ? html`<p><a href=${older}>${left_out} older rows</a></p>` : null,
         ])}`;
       return 10_000;

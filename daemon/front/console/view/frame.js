@@ -7,6 +7,7 @@ import { formatDuration } from "./time.js";
 
 const SECTIONS = {
   "": "Overview",
+  databases: "Databases",
   devices: "Devices",
   jobs: "Jobs",
   config: "Configuration",

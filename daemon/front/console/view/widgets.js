@@ -16,9 +16,12 @@ const TONES = new Map(
   ),
 );
 
-/** Renders a string, as a coloured badge if it is a state or an outcome. @param {string} text */
-export function badge(text) {
-  const tone = TONES.get(text.replace(/\*$/, ""));
+/**
+ * Renders a string, as a coloured badge if it is a state or an outcome.
+ * @param {string} text
+ * @param {string} [tone] replaces the colour that the word has elsewhere
+ */
+export function badge(text, tone = TONES.get(text.replace(/\*$/, ""))) {
   return tone ? html`<span class="badge ${tone}">${text}</span>` : escapeInvisible(text);
 }
 

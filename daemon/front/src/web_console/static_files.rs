@@ -15,8 +15,8 @@ macro_rules! embedded {
 static FILES: &[(&str, &str)] = embedded! {
     "index.html" "icon.svg" "frame.css" "parts.css" "lib/lit-html.js"
     "address.js" "api.js" "main.js" "news.js" "session.js"
-    "pages/catalogue.js" "pages/config.js" "pages/devices.js" "pages/job.js" "pages/jobs.js"
-    "pages/overview.js" "pages/permits.js" "pages/start.js" "pages/timeline.js"
+    "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/devices.js" "pages/job.js"
+    "pages/jobs.js" "pages/overview.js" "pages/permits.js" "pages/start.js" "pages/timeline.js"
     "view/field.js" "view/frame.js" "view/job-list.js" "view/json.js" "view/output.js"
     "view/time.js" "view/value.js" "view/widgets.js"
 };

@@ -5,6 +5,7 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
+use crate::database_switchover::DatabasesOnNode;
 use crate::environment_traits::ChildJobRequest;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
 use crate::node_selector;
@@ -46,7 +47,7 @@ pub(crate) static JOB: Job = Job {
                 "force",
                 ParamType::Bool,
                 "remove the node even if too few voters would remain, or if it has an instance of \
-                 a database (default: false)",
+                 a database; a primary switches over first if it can (default: false)",
             ),
         ],
         examples: &[
@@ -88,6 +89,9 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         if !run.bool_param("force", false) {
             membership_checks::check_quorum_without(run, node).await?;
         }
+    }
+    DatabasesOnNode { run, node, stops_instances: true, remedy: None }.switch_over(&[]).await?;
+    if role.voter {
         membership_checks::step_down_if_master(run, node).await?;
         membership_checks::warn_if_even_voters(run, voters);
     }
@@ -103,7 +107,7 @@ fn check_no_instances(run: &Run, node: u32) -> Result<(), JobError> {
     match databases.find(|database| database.instance_nodes().contains(&node)) {
         Some(database) if !run.bool_param("force", false) => Err(JobError::Declined(format!(
             "node {node} has an instance of the database {}, which may be needed for its newest \
-             commits: give force: true, and join the node again under the same id",
+             commits: use db_suspend_nodes first, or give force: true",
             database.name
         ))),
         _ => Ok(()),

@@ -4,6 +4,7 @@
 //! the new instance.
 
 use super::membership_checks;
+use crate::database_switchover::DatabasesOnNode;
 use crate::environment_traits::DaemonInstance;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run, node_selector};
@@ -25,7 +26,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Restart the daemon on nodes, one by one and the master last",
         description: "Restarts each node once the previous one is ready. Commands that are \
             running on a node continue. The job requires systemd. It is declined if a \
-            restart would cost a cluster of three or more voters its majority. Returns \
+            restart would cost a cluster of three or more voters its majority. A database's \
+            primary switches over before its node restarts, and the job is declined if no \
+            standby can take over. Returns \
             `{node: {result, version}}`.",
         params: &[
             Param::mandatory(
@@ -37,6 +40,11 @@ pub(crate) static JOB: Job = Job {
                 "timeout_s",
                 ParamType::Int,
                 "seconds to wait for each node to be ready again (default: 300)",
+            ),
+            Param::optional(
+                "switchover",
+                ParamType::Bool,
+                "false leaves primaries where they are, and ends no session (default: true)",
             ),
         ],
         examples: &[r#"{"nodes": "all"}"#],
@@ -55,10 +63,9 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
     );
     for (done, (node, old)) in instances.iter().enumerate() {
         run.report_progress(done, instances.len(), &format!("node {node} restarts"));
-        match run
-            .memoize_across_reruns(&format!("restarted {node}"), restart_node(&run, *node, old))
-            .await
-        {
+        let next = Vec::from_iter(instances.iter().skip(done).map(|(node, _)| *node));
+        let restart = restart_node(&run, *node, old, &next);
+        match run.memoize_across_reruns(&format!("restarted {node}"), restart).await {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
@@ -89,8 +96,19 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
             }
             Some(instance) => runs.push((node, instance.run)),
         }
+        if let Some(databases) = databases_to_move(run, node) {
+            databases.check().await?;
+        }
     }
     Ok(runs)
+}
+
+/// PostgreSQL outlives the daemon. But until the daemon is back, load balancers cannot find its
+/// primary, and a lost standby would block its commits.
+fn databases_to_move(run: &Run, node: u32) -> Option<DatabasesOnNode<'_>> {
+    let remedy = Some("give switchover: false, and it runs on during the restart");
+    let databases = DatabasesOnNode { run, node, stops_instances: false, remedy };
+    run.bool_param("switchover", true).then_some(databases)
 }
 
 /// Waits briefly until the other voters form an online majority, and declines otherwise. The check
@@ -115,8 +133,8 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
 }
 
 /// Restarts one node's daemon and returns the version that runs afterwards. A stopping master
-/// transfers leadership by itself.
-async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
+/// transfers leadership by itself. `next` has the nodes that are still to be restarted.
+async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<String, JobError> {
     let world = run.world();
     let term = run.raft_term();
     let began_us = run
@@ -138,6 +156,9 @@ async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobErro
             Some(instance) if instance.run != old => return Ok(instance.version),
             Some(instance) => {
                 check_majority_during_restart(run, node).await?;
+                if let Some(databases) = databases_to_move(run, node) {
+                    databases.switch_over(next).await?;
+                }
                 world.cluster().query_or_restart_daemon(node, instance.run).await;
             }
             None => {}

@@ -1,15 +1,15 @@
 //! `db_create`: creates a PostgreSQL database with its standbys.
 
 use super::creation_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
+use super::database_lookup::{self, database_name};
 use super::db_set;
-use super::lookup_and_wait::{self, database_name};
 use crate::data_volumes::{self, VolumeRequester, ignored_param};
+use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_databases::agent_protocol::InstanceRole;
 use tiebeam_databases::database_config::{
     DatabasePasswords, ResolvedDatabase, directories_lock_path,
 };
@@ -61,7 +61,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "volume_move_delay",
                 ParamType::Int,
-                "seconds before a reserve may replace a node; only recorded (default: 600)",
+                "seconds for which a node is offline before a reserve replaces it (default: 600)",
             ),
             data_volumes::OWNER,
             ignored_param("cluster"),
@@ -75,7 +75,7 @@ pub(crate) static JOB: Job = Job {
             creation_checks::check_database_name(state, params)?;
             data_volumes::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },
-        ..lookup_and_wait::ACT
+        ..database_lookup::ACT
     },
     run: |run| Box::pin(db_create(run)),
 };
@@ -99,32 +99,33 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         superuser: run.secrets().derive_plaintext(SUPERUSER_PURPOSE, id)?,
     };
     let entry = json!({"create": plan.config, "ports": plan.ports, "password": passwords});
-    db_set::run_as_child(&run, "create", id, entry).await?;
     let database = ResolvedDatabase {
         name: name.to_owned(),
         config: plan.config.clone(),
         volume: volume.clone(),
         ..ResolvedDatabase::default()
     };
+    let handle = DatabaseHandle::new(&run, &database);
+    db_set::run_as_child(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
     let options = FirstInstanceOptions {
         directory: database.directory_name(),
         job: run.job_id(),
         version: plan.config.version,
         database: name.to_owned(),
-        admin_password,
+        admin_password: Some(admin_password),
         parameters: database.tuning_parameters(),
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
         // The cause is the error to report. If the cleanup fails, `problems` names what is left.
         let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
-        let _ = db_set::run_as_child(&run, "remove", id, json!({"remove": true})).await;
+        let _ = db_set::run_as_child(&handle, "remove", json!({"remove": true})).await;
         return Err(error);
     }
     let seeded = DatabaseFailoverStep::Seeded { node: first, timeline: 1, job: run.job_id() };
-    lookup_and_wait::propose_step(&run, id, 0, seeded).await?;
-    let health = wait_for_instances(&run, id).await?;
+    handle.propose_step(0, seeded).await?;
+    let health = wait_for_instances(&handle).await?;
     if run.param("password").is_none() {
         run.derive_output_secret("password", ADMIN_PURPOSE, id);
     }
@@ -150,15 +151,14 @@ async fn create_directories(
 
 /// A database that takes writes counts as created even without its standbys, because only a job
 /// that succeeds shows the password.
-async fn wait_for_instances(run: &Run, id: &str) -> Result<DatabaseHealth, JobError> {
-    let waited = lookup_and_wait::wait_until(run, id, "come up", |now| Ok(is_complete(now))).await;
+async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
+    let waited = database.wait_until("come up", |now| Ok(is_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
-    let health = lookup_and_wait::current_health(run, id).await?;
+    let health = database.health().await?;
     if health.run_state() != DatabaseRunState::Running {
         return Err(JobError::Timeout(format!("{why}. To begin again, use db_stop and db_delete")));
     }
-    let problems = health.problems(&run.state()).join(". ");
-    run.warn(format!("not all standbys have caught up: {problems}"));
+    database.run.warn(format!("not all standbys have caught up: {}", database.describe(&health)));
     Ok(health)
 }
 
@@ -168,11 +168,6 @@ fn is_complete(health: &DatabaseHealth) -> bool {
     if !database.config.running {
         return health.run_state() == DatabaseRunState::Setup;
     }
-    let has_caught_up = |node: &u32| {
-        health.role(*node) == InstanceRole::Standby
-            && health.primary().is_some_and(|(_, status)| status.standbys.contains_key(node))
-            && (state.quorum.contains(node) || !database.is_synchronous())
-    };
     let mut standbys = database.config.active.iter().filter(|node| **node != state.last);
-    health.run_state() == DatabaseRunState::Running && standbys.all(has_caught_up)
+    health.run_state() == DatabaseRunState::Running && standbys.all(|n| health.has_caught_up(*n))
 }

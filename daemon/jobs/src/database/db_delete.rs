@@ -1,8 +1,9 @@
 //! `db_delete`: removes a stopped database with its data.
 
+use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
-use super::lookup_and_wait::{self, DB_NAME, database_name};
 use crate::data_volumes::{self, VolumeRequester};
+use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
-        ..lookup_and_wait::ACT
+        ..database_lookup::ACT
     },
     run: |run| Box::pin(db_delete(run)),
 };
@@ -43,7 +44,7 @@ struct DatabaseDeletionPlan {
 }
 
 async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
-    let health = lookup_and_wait::named_health(run).await?;
+    let health = database_lookup::named_database(run)?.health().await?;
     let database = &health.database;
     let name = &database.name;
     let can_be_forced = !database.config.running || database.is_held();
@@ -59,22 +60,22 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
             )));
         }
     }
-    let nodes = database.instance_nodes().into_iter();
+    let nodes = database.agent_nodes().into_iter();
     let (online, offline) = nodes.partition(|node| data_volumes::is_online(run, *node));
     let epoch = database.failover.as_ref().map_or(0, |failover| failover.epoch);
     Ok(DatabaseDeletionPlan { epoch, online, offline })
 }
 
 async fn db_delete(run: Run) -> Result<Value, JobError> {
-    let database = lookup_and_wait::find_database(&run.state(), run.params())?;
-    let id = &database.config.id;
+    let database = database_lookup::find_database(&run.state(), run.params())?;
+    let handle = DatabaseHandle::new(&run, &database);
     let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
-    lookup_and_wait::propose_step(&run, id, plan.epoch, DatabaseFailoverStep::Deleted).await?;
-    if run.world().latest_state().databases.contains_key(id) {
+    handle.propose_step(plan.epoch, DatabaseFailoverStep::Deleted).await?;
+    if run.world().latest_state().databases.contains_key(&handle.id) {
         return Err(JobError::Conflict(format!("another job has started {}", database.name)));
     }
     let volume = &database.config.volume;
-    let requester = VolumeRequester { run: &run, disk: &database.volume.disk, volume };
+    let requester = VolumeRequester::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
         let remove = VolumeOperation::RemoveInstance { directory: directory.clone() };
@@ -89,6 +90,6 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
             run.state().node_name(node)
         ));
     }
-    db_set::run_as_child(&run, "remove", id, json!({"remove": true})).await?;
+    db_set::run_as_child(&handle, "remove", json!({"remove": true})).await?;
     Ok(Value::Null)
 }

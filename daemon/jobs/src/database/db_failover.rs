@@ -1,7 +1,8 @@
 //! `db_failover`: begins an election by hand, and waits for its winner.
 
-use super::lookup_and_wait::{self, DB_NAME, TIMEOUT};
-use super::{db_create, db_set, db_start};
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use super::{db_create, db_set};
+use crate::database_handle::{DatabaseHandle, takes_writes};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -9,7 +10,6 @@ use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports, SECTION,
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::agent_protocol::InstanceRole;
 use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::database_health::DatabaseHealth;
 
@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
             ),
             TIMEOUT,
         ],
-        ..lookup_and_wait::ACT
+        ..database_lookup::ACT
     },
     run: |run| Box::pin(db_failover(run)),
 };
@@ -53,11 +53,7 @@ fn missing_instances(
     needs: RequiredElectionReports,
 ) -> Vec<u32> {
     let instances = &health.instances;
-    let is_reachable = |node: &u32| {
-        let has_status = instances.get(node).is_some_and(|instance| instance.status.is_some());
-        has_status && !matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed)
-    };
-    let has_data = |node: &u32| instances[node].status.as_ref().is_some_and(|s| s.has_data);
+    let has_data = |node| health.status(node).is_some_and(|status| status.has_data);
     let can_report = |node| instances.get(&node).is_some_and(|instance| instance.can_report());
     let all = instances.keys().copied();
     match needs {
@@ -66,14 +62,14 @@ fn missing_instances(
             let needed = all.filter(|node| *node == state.last || state.quorum.contains(node));
             needed.filter(|node| !can_report(*node)).collect()
         }
-        _ if !all.clone().any(|node| is_reachable(&node) && has_data(&node)) => all.collect(),
-        RequiredElectionReports::All => all.filter(|node| !is_reachable(node)).collect(),
+        _ if !all.clone().any(|node| health.is_usable(node) && has_data(node)) => all.collect(),
+        RequiredElectionReports::All => all.filter(|node| !health.is_usable(*node)).collect(),
         RequiredElectionReports::Any => Vec::new(),
     }
 }
 
 async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
-    let health = lookup_and_wait::named_health(run).await?;
+    let health = database_lookup::named_database(run)?.health().await?;
     let name = &health.database.name;
     let is_started = |state: &&DatabaseFailoverState| health.database.config.running || state.held;
     let Some(state) = health.database.failover.as_ref().filter(is_started) else {
@@ -109,30 +105,29 @@ async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
 
 /// Starts a held database. A restore without the cluster's keys has dropped its passwords, so the
 /// superuser then gets a new one, which the winner's agent sets.
-async fn start_held_database(run: &Run, id: &str) -> Result<(), JobError> {
+async fn start_held_database(database: &DatabaseHandle<'_>) -> Result<(), JobError> {
+    let DatabaseHandle { run, name, id, .. } = database;
     let mut change = json!({"set": {"running": true, "stop_immediately": null}});
-    let name = lookup_and_wait::database_name(run.params());
     if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
         let superuser = run.secrets().derive_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
         change["password"] = json!(DatabasePasswords { admin: None, superuser });
     }
-    db_set::run_as_child(run, "start", id, change).await
+    db_set::run_as_child(database, "start", change).await
 }
 
 async fn db_failover(run: Run) -> Result<Value, JobError> {
-    let id = lookup_and_wait::find_database(&run.state(), run.params())?.config.id;
+    let database = database_lookup::named_database(&run)?;
     let plan: ManualElectionPlan = run.memoize_across_reruns("plan", plan_election(&run)).await?;
     if plan.was_held {
-        start_held_database(&run, &id).await?;
+        start_held_database(&database).await?;
     }
     let verb = if plan.needs == RequiredElectionReports::Any { "forced" } else { "asked for" };
     let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());
     let elect =
         DatabaseFailoverStep::Elect { prefer: None, needs: plan.needs, above: plan.above, why };
     // Apply refuses the step if another election has begun meanwhile, which then decides.
-    lookup_and_wait::propose_step(&run, &id, plan.epoch, elect).await?;
-    let health =
-        lookup_and_wait::wait_until(&run, &id, "elected a primary", db_start::takes_writes).await?;
+    database.propose_step(plan.epoch, elect).await?;
+    let health = database.wait_until("elected a primary", takes_writes).await?;
     let winner = health.database.failover.as_ref().map_or(plan.from, |state| state.last);
     let state = run.state();
     Ok(json!({"from": state.node_name(plan.from), "to": state.node_name(winner)}))

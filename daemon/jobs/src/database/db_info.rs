@@ -1,8 +1,9 @@
 //! `db_info`: describes a database and its instances.
 
-use super::lookup_and_wait;
+use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::agent_protocol::InstanceRole;
@@ -15,16 +16,17 @@ pub(crate) static JOB: Job = Job {
         summary: "Show a database, its instances and its problems",
         description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \
             `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
-            `primary`, `failover_ready`, `version` and `instances`. Each instance has `node`, \
+            `primary`, `failover_ready`, `version`, `problems`, `pending_restart` and \
+            `instances`, which are those of active and suspended nodes. Each has `node`, \
             `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is `primary`, \
             `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`.",
-        ..lookup_and_wait::READ
+        ..database_lookup::READ
     },
     run: |run| Box::pin(db_info(run)),
 };
 
 async fn db_info(run: Run) -> Result<Value, JobError> {
-    let health = lookup_and_wait::named_health(&run).await?;
+    let health = database_lookup::named_database(&run)?.health().await?;
     let state = run.world().latest_state();
     let config = &health.database.config;
     let names = |nodes: &[u32]| Vec::from_iter(nodes.iter().map(|node| state.node_name(*node)));
@@ -36,17 +38,20 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     let primary = elected.filter(|_| is_running || health.primary().is_some());
     let host = primary.and_then(|node| node_host(&state, node));
     let address = host.map(|host| format!("{host}:{}", config.port));
-    let instances = health.instances.keys().map(|node| describe_instance(&state, &health, *node));
+    let nodes = BTreeSet::from_iter(health.instances.keys().chain(&config.suspended));
+    let instances = nodes.into_iter().map(|node| describe_instance(&state, &health, *node));
+    let problems = health.problems(&state);
     Ok(json!({
         "name": health.database.name,
         "state": health.run_state(),
         "connectible": if is_running { "Yes" } else { "No" },
         "connection string": address.unwrap_or_default(),
-        "info": health.problems(&state).join(". "),
+        "info": problems.join(". "),
         "nodes": {
             "active": names(&config.active),
             "reserve": names(&config.reserve),
             "failed": names(&failed),
+            "suspended": names(&config.suspended),
         },
         "persistent volume": config.volume,
         "config": config,
@@ -54,12 +59,14 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
         "primary": primary.map(|node| state.node_name(node)),
         "failover_ready": health.is_failover_ready(),
         "version": config.version,
+        "problems": problems,
+        "pending_restart": health.pending_restart_names(),
         "instances": Vec::from_iter(instances),
     }))
 }
 
 fn describe_instance(state: &State, health: &DatabaseHealth, node: u32) -> Value {
-    let status = health.instances.get(&node).and_then(|instance| instance.status.as_ref());
+    let status = health.status(node);
     let lag_bytes = health.primary().and_then(|(primary, status)| {
         if primary == node { Some(0) } else { status.standbys.get(&node).copied() }
     });

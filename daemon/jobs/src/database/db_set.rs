@@ -1,14 +1,20 @@
 //! `db_set`: the internal child job that changes a database's entry. `job_list` omits this job.
 
-use super::lookup_and_wait::{self, DB_NAME};
+use super::database_lookup::{self, DB_NAME};
+use super::node_checks::port_user;
+use crate::database_handle::DatabaseHandle;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_databases::database_config::{self, DatabaseConfig, PASSWORDS_KEY, VOLUMES_SECTION};
+use tiebeam_databases::database_config::{
+    self, ADMIN_PASSWORD_KEY, DatabaseConfig, PASSWORDS_KEY, VOLUMES_SECTION,
+};
+
+const NODE_FIELDS: [&str; 4] = ["active", "reserve", "suspended", "vacancies"];
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,34 +25,87 @@ pub(crate) static JOB: Job = Job {
             Param::optional("create", ParamType::Dict, "the entry of a new database"),
             Param::optional("ports", ParamType::List, "the ports that a new database may take"),
             Param::optional("set", ParamType::Dict, "fields to set; null removes a field"),
+            Param::optional("expect", ParamType::Dict, "fields that must have these values"),
+            Param::optional("admin_password", ParamType::Line, "a new password, which is sealed")
+                .with_secrecy(JobParamRedaction::Password),
             Param::optional("remove", ParamType::Bool, "whether to remove the entry"),
             Param::optional("password", ParamType::Dict, "the passwords, which are sealed")
                 .with_secrecy(JobParamRedaction::Password),
         ],
         kind: JobDeclaration::MODIFY.kind,
-        locks: |_, _| vec![JobPathLock::write(SECTION)],
+        locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::read(VOLUMES_SECTION)],
         state_check: |_, _, _| Ok(()),
-        ..lookup_and_wait::READ
+        ..database_lookup::READ
     },
     run: |run| Box::pin(db_set(run)),
 };
 
-/// Runs `db_set` for the job's database, with these further parameters, under the key `key`.
+/// Runs `db_set` for the database, with these further parameters, under the key `key`.
 pub(super) async fn run_as_child(
-    run: &Run,
+    database: &DatabaseHandle<'_>,
     key: &str,
-    id: &str,
     mut params: Value,
 ) -> Result<(), JobError> {
-    params["db_name"] = json!(lookup_and_wait::database_name(run.params()));
-    params["id"] = json!(id);
+    params["db_name"] = json!(database.name);
+    params["id"] = json!(database.id);
     let name = JOB.declaration.name;
     let child = ChildJobRequest::for_config_write(name, params, &ChildJobOptions::default());
-    run.run_required_child(ChildJobRequest { key: key.to_owned(), ..child }).await
+    database.run.run_required_child(ChildJobRequest { key: key.to_owned(), ..child }).await
+}
+
+/// Writes the fields in which `new` differs from `old`, unless another job has changed them since.
+pub(super) async fn write_change(
+    database: &DatabaseHandle<'_>,
+    key: &str,
+    old: &DatabaseConfig,
+    new: &DatabaseConfig,
+) -> Result<(), JobError> {
+    let mut set = config_fields(new);
+    let mut expect = config_fields(old);
+    set.retain(|field, value| expect.get(field) != Some(value));
+    if set.is_empty() {
+        return Ok(());
+    }
+    // The lists of nodes depend on each other, and a new port on the stopped database.
+    let is_among_set = |fields: &[&str]| fields.iter().any(|field| set.contains_key(*field));
+    expect.retain(|field, _| {
+        set.contains_key(field)
+            || NODE_FIELDS.contains(&field.as_str()) && is_among_set(&NODE_FIELDS)
+            || field == "running" && is_among_set(&["port"])
+    });
+    run_as_child(database, key, json!({"set": set, "expect": expect})).await
+}
+
+fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
+    serde_json::from_value(json!(config)).unwrap_or_default()
+}
+
+/// Repeats the checks of a change that another job can have overtaken.
+fn check_change(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
+    run.last_change_revision(&path(&[SECTION]));
+    run.last_change_revision(&path(&[VOLUMES_SECTION]));
+    let database = database_lookup::find_database(&run.state(), run.params())?;
+    let mut fields = config_fields(&database.config);
+    if let Some((field, _)) = expected.iter().find(|(field, old)| fields.get(*field) != Some(old)) {
+        return Err(JobError::Conflict(format!("another job has changed `{field}`: try again")));
+    }
+    fields.extend(run.param("set").and_then(Value::as_object).cloned().unwrap_or_default());
+    let new: DatabaseConfig =
+        serde_json::from_value(fields.into()).map_err(|e| JobError::failed(e.to_string()))?;
+    let mut others = database_config::databases(&run.state());
+    others.remove(&database.name);
+    if port_user(&others, &new.listed_nodes(), new.port).is_some() {
+        return Err(port_taken());
+    }
+    new.check_strict(database.volume.redundancy).map_err(JobError::Declined)
+}
+
+fn port_taken() -> JobError {
+    JobError::Conflict("another database has taken the port meanwhile".to_owned())
 }
 
 async fn db_set(run: Run) -> Result<Value, JobError> {
-    let name = lookup_and_wait::database_name(run.params());
+    let name = database_lookup::database_name(run.params());
     let at = path(&[SECTION, name]);
     if let Some(entry) = run.param("create") {
         let config = serde_json::from_value(entry.clone());
@@ -54,6 +113,9 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
         run.set_config(&at, json!(with_free_port(&run, config)?))?;
     } else if run.get_config(&at.child("id")).as_ref() != run.param("id") {
         return Err(JobError::Conflict(format!("{name} was deleted meanwhile")));
+    }
+    if let Some(expected) = run.param("expect").and_then(Value::as_object) {
+        check_change(&run, expected)?;
     }
     for (field, value) in run.param("set").and_then(Value::as_object).into_iter().flatten() {
         let field = at.child(field);
@@ -65,6 +127,9 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     }
     if let Some(passwords) = run.param("password") {
         run.set_secret(&at.child(PASSWORDS_KEY), passwords)?;
+    }
+    if let Some(password) = run.param("admin_password") {
+        run.set_secret(&at.child(ADMIN_PASSWORD_KEY), password)?;
     }
     if run.bool_param("remove", false) {
         run.remove_config(&at)?;
@@ -81,10 +146,9 @@ fn with_free_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, J
         return Err(JobError::Conflict(format!("the volume {} was deleted", config.volume)));
     }
     let others = database_config::databases(&state);
-    let nodes = Vec::from_iter(config.active.iter().chain(&config.reserve).copied());
+    let nodes = config.listed_nodes();
     let ports = run.param("ports").and_then(Value::as_array).into_iter().flatten();
     let mut ports = ports.filter_map(|port| u16::try_from(port.as_u64()?).ok());
-    let is_free = |port: &u16| super::creation_checks::port_user(&others, &nodes, *port).is_none();
-    let taken = || JobError::Conflict("another database has taken the port meanwhile".to_owned());
-    Ok(DatabaseConfig { port: ports.find(is_free).ok_or_else(taken)?, ..config })
+    let is_free = |port: &u16| port_user(&others, &nodes, *port).is_none();
+    Ok(DatabaseConfig { port: ports.find(is_free).ok_or_else(port_taken)?, ..config })
 }

@@ -1,6 +1,6 @@
 //! `db_state`: returns a database's state in one word.
 
-use super::lookup_and_wait;
+use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
@@ -11,11 +11,11 @@ pub(crate) static JOB: Job = Job {
         summary: "Show whether a database runs",
         description: "Returns `running` if the database takes writes, `startup` if it should but \
             does not, `shutdown` while it stops, and `setup` when it is stopped.",
-        ..lookup_and_wait::READ
+        ..database_lookup::READ
     },
     run: |run| Box::pin(db_state(run)),
 };
 
 async fn db_state(run: Run) -> Result<Value, JobError> {
-    Ok(json!(lookup_and_wait::named_health(&run).await?.run_state()))
+    Ok(json!(database_lookup::named_database(&run)?.health().await?.run_state()))
 }

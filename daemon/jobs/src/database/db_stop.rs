@@ -1,7 +1,8 @@
 //! `db_stop`: stops a database, and waits until no instance can acknowledge a commit.
 
-use super::lookup_and_wait::{self, DB_NAME, TIMEOUT};
-use super::{db_set, db_start};
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use super::db_set;
+use crate::database_handle::ensure_running_is;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -24,13 +25,13 @@ pub(crate) static JOB: Job = Job {
                 "skip the checkpoint; the next start replays the WAL (default: false)",
             ),
         ],
-        ..lookup_and_wait::ACT
+        ..database_lookup::ACT
     },
     run: |run| Box::pin(db_stop(run)),
 };
 
 fn has_stopped(health: &DatabaseHealth) -> Result<bool, JobError> {
-    lookup_and_wait::ensure_running_is(health, false)?;
+    ensure_running_is(health, false)?;
     let is_settled = |node: &u32| {
         health.has_stopped(*node)
             || matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed)
@@ -39,11 +40,12 @@ fn has_stopped(health: &DatabaseHealth) -> Result<bool, JobError> {
 }
 
 async fn db_stop(run: Run) -> Result<Value, JobError> {
-    let id = db_start::changeable_database_id(&run).await?;
+    let database = database_lookup::named_database(&run)?;
+    database_lookup::changeable_health(&database).await?;
     let immediately = run.bool_param("force", false).then_some(true);
     let change = json!({"set": {"running": false, "stop_immediately": immediately}});
-    db_set::run_as_child(&run, "stop", &id, change).await?;
-    let health = lookup_and_wait::wait_until(&run, &id, "stopped", has_stopped).await?;
-    lookup_and_wait::warn_about_offline_nodes(&run, &health);
+    db_set::run_as_child(&database, "stop", change).await?;
+    let health = database.wait_until("stopped", has_stopped).await?;
+    database_lookup::warn_about_offline_nodes(&run, &health);
     Ok(Value::Null)
 }

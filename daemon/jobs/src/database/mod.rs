@@ -2,13 +2,21 @@
 //! then wait for the instances, which the agents and the master's controller move.
 
 mod creation_checks;
+mod database_lookup;
+pub mod db_configure;
 pub mod db_create;
 pub mod db_delete;
 pub mod db_failover;
 pub mod db_info;
 pub mod db_list;
+pub mod db_reset;
+pub mod db_restart;
 pub mod db_set;
 pub mod db_start;
 pub mod db_state;
 pub mod db_stop;
-mod lookup_and_wait;
+pub mod db_switchover;
+mod node_checks;
+pub mod node_lists;
+mod parameter_checks;
+mod rolling_restart;

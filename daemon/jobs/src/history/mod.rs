@@ -1,6 +1,7 @@
 //! Jobs about the history.
 
 mod config_path_timeline;
+mod database_timeline;
 pub mod history_verify;
 mod job_timeline;
 mod live_job_summary;

@@ -1,5 +1,6 @@
-//! The parameter `about` of `what_happened`: a path, a node, a device, a user or a job.
+//! The parameter `about` of `what_happened`: a path, a node, a device, a database, a user or a job.
 
+use super::database_timeline::is_job_on_database;
 use super::reader::RecordQuery;
 use super::user_timeline;
 use super::what_happened_context::TimelineRequest;
@@ -18,6 +19,7 @@ pub(super) enum TimelineSubject {
     Path(ConfigPath),
     Node(u32),
     Device(String),
+    Database(String),
     User(String),
     Job(String),
 }
@@ -31,6 +33,7 @@ impl TimelineSubject {
         match text.split_once(':') {
             Some(("user", name)) => Ok(TimelineSubject::User(name.to_owned())),
             Some(("device", name)) => Ok(TimelineSubject::Device(name.to_owned())),
+            Some(("database", name)) => Ok(TimelineSubject::Database(name.to_owned())),
             Some(("job", id)) => Ok(TimelineSubject::Job(id.to_owned())),
             Some(("node", name)) => {
                 resolve_node(question, name).map(TimelineSubject::Node).ok_or_else(|| {
@@ -68,6 +71,9 @@ impl TimelineSubject {
             {
                 Ok(TimelineSubject::Device(text.to_owned()))
             }
+            (false, None, None) if state.config.get_by_segments(&["databases", text]).is_some() => {
+                Ok(TimelineSubject::Database(text.to_owned()))
+            }
             (false, None, None) if may_know && is_former_user(question, text)? => {
                 Ok(TimelineSubject::User(text.to_owned()))
             }
@@ -91,6 +97,9 @@ impl TimelineSubject {
             TimelineSubject::User(user) => *record.user == **user && record.part_of().is_none(),
             TimelineSubject::Device(device) => {
                 Seen::read(&canonical::of_sorted(record)).is_about_device(device)
+            }
+            TimelineSubject::Database(database) => {
+                is_job_on_database(&Seen::read(&canonical::of_sorted(record)), database)
             }
             TimelineSubject::Node(node) => {
                 aim.is_some_and(|aim| aim.member == Some(*node))

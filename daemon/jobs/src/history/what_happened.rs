@@ -3,7 +3,10 @@
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_subject::TimelineSubject;
 use super::what_happened_context::{TimelineReport, TimelineRequest};
-use super::{config_path_timeline, job_timeline, live_job_summary, node_timeline, user_timeline};
+use super::{
+    config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
+    user_timeline,
+};
 use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError};
 use serde_json::{Value, json};
@@ -25,8 +28,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Show what happened: a summary first, then every event in order",
         description: "Returns `{answers, rows, left_out, from, to}`. Each row is `{time, kind, \
             who, what, text, job, reason, count, log, record}`. Successful reads are not \
-            listed. `about` is a path (`app/web`), a node, a device, a user or a job id. If \
-            a name is ambiguous, write `user:eve`, `node:n12`, `device:n12` or `path:app`. \
+            listed. `about` is a path (`app/web`), a node, a device, a database, a user or a \
+            job id. If a name is ambiguous, write `user:eve`, `node:n12`, `device:n12`, \
+            `database:shop` or `path:app`. \
             Without `since`, the job covers the last hour or, for a path, the entire \
             history. It reads at most 200,000 records, and reports if there are more. If a \
             time was corrected, `off_s` says how far ahead the clock was. Users who may not \
@@ -35,7 +39,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "about",
                 ParamType::Line,
-                "a path, node, user or job, such as app/web, n12 or 11.951",
+                "a path, node, device, database, user or job, such as app/web, n12 or 11.951",
             ),
             Param::optional(
                 "since",
@@ -100,6 +104,12 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
         TimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
         TimelineSubject::Device(device) => {
             build_device_timeline(question, device, !live.is_empty())?
+        }
+        TimelineSubject::Database(name) => {
+            let visible_database =
+                database_timeline::may_see_events(question).then(|| name.clone());
+            let question = TimelineRequest { visible_database, ..question.clone() };
+            database_timeline::build_database_timeline(&question, name, !live.is_empty())?
         }
         TimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
         TimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,

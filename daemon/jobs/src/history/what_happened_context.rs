@@ -1,5 +1,6 @@
 //! The context of a `what_happened` call: the caller, the period, and access to the records.
 
+use super::database_timeline::is_event_of_database;
 use super::reader::{HistoryReader, HistoryScanCoverage, RecordQuery};
 use crate::{JobError, Run};
 use std::ops::ControlFlow;
@@ -16,6 +17,7 @@ pub(super) const DEFAULT_PERIOD_US: i64 = 3_600_000_000;
 const DEFAULT_LIMIT: usize = 200;
 
 /// One call of `what_happened`.
+#[derive(Clone)]
 pub(super) struct TimelineRequest<'a> {
     pub run: &'a Run,
     pub history: &'a dyn HistoryReader,
@@ -30,6 +32,8 @@ pub(super) struct TimelineRequest<'a> {
     /// The end of the period: `until`, or the current time.
     pub to: Time,
     pub limit: usize,
+    /// A database whose events the caller may see, even if other users' jobs are hidden.
+    pub visible_database: Option<String>,
 }
 
 pub(super) struct TimelineReport {
@@ -57,6 +61,7 @@ impl<'a> TimelineRequest<'a> {
             until: time("until"),
             to: time("until").unwrap_or(now),
             limit: limit.unwrap_or(DEFAULT_LIMIT),
+            visible_database: None,
         }
     }
 
@@ -65,14 +70,17 @@ impl<'a> TimelineRequest<'a> {
         self.since.unwrap_or(Time(self.to.0 - DEFAULT_PERIOD_US))
     }
 
-    /// Returns the caller as a filter on job owners, or `None` if the caller may see all jobs.
+    /// Returns the caller as a filter on job owners, or `None` if the caller may see other records.
     pub fn owner_filter(&self) -> Option<JobVisibilityScope> {
-        (!self.viewer.sees_all).then(|| self.viewer.clone())
+        (!self.viewer.sees_all && self.visible_database.is_none()).then(|| self.viewer.clone())
     }
 
     pub fn can_see(&self, record: &Seen) -> bool {
         let job = record.user.as_deref().zip(record.job.as_deref());
-        self.viewer.sees_all || job.is_some_and(|(user, job)| self.viewer.owns_job(user, job))
+        let database = self.visible_database.as_deref();
+        self.viewer.sees_all
+            || job.is_some_and(|(user, job)| self.viewer.owns_job(user, job))
+            || database.is_some_and(|name| is_event_of_database(record, name))
     }
 
     /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.

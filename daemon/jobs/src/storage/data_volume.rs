@@ -9,23 +9,23 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_databases::database_config::{self, DataVolumeConfig, VOLUMES_SECTION};
+use tiebeam_databases::database_config::{self, DataVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION};
 use tiebeam_databases::node_requests::{DatabaseNodeInspection, VolumeOperation};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
-const FIELDS: [&str; 2] = ["vname", "vid"];
+pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
 /// The lock on the volumes' directories. The section's own lock is left to the child job.
 const DIRECTORIES_LOCK: &str = "volume-directories";
 const STORAGE_AND_DATABASE_ADMINS: &[&str] = &["root", "exaadm", "exastoradm", "exadbadm"];
 
-const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
+pub(super) const VNAME: Param = Param::mandatory("vname", ParamType::Line, "the volume's name")
+    .with_alternative_params(&["vid"]);
+pub(super) const VID: Param = Param::optional("vid", ParamType::Int, "the volume's id");
+
+pub(super) const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
     group: "storage",
-    params: &[
-        Param::mandatory("vname", ParamType::Line, "the volume's name")
-            .with_alternative_params(&["vid"]),
-        Param::optional("vid", ParamType::Int, "the volume's id"),
-    ],
+    params: &[VNAME, VID],
     groups: STORAGE_AND_DATABASE_ADMINS,
     examples: &[r#"{"vname": "pg"}"#],
     state_check: |state, _, params| data_volumes::find_volume(state, params, FIELDS).map(drop),
@@ -156,7 +156,7 @@ fn check_create_params(params: &Params) -> Result<(), RpcError> {
     }
     data_volumes::size_param(params, "size")?;
     data_volumes::owner_param(params)?;
-    check_param_range(params, "redundancy", 1..=5)
+    check_param_range(params, "redundancy", 1..=INSTANCES_MAX as i64)
 }
 
 fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {

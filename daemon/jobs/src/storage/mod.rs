@@ -3,3 +3,4 @@
 
 pub mod data_volume;
 pub mod remote_volume;
+pub mod volume_redundancy;

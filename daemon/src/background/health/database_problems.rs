@@ -60,7 +60,7 @@ fn unknown_directories(engine: &Engine, settings: &DatabaseNodeSettings) -> Vec<
     }
     // State is read after the directories, because a database's entry precedes its directories.
     let databases = database_config::databases(&engine.applied.state()).into_values();
-    let own = databases.filter(|one| one.instance_nodes().contains(&engine.identity.node_id));
+    let own = databases.filter(|one| one.agent_nodes().contains(&engine.identity.node_id));
     let known = Vec::from_iter(own.map(|database| database.directory_name()));
     found.retain(|path| !path.ends_with("lost+found") && !known.iter().any(|k| path.ends_with(k)));
     found.sort();

@@ -1,6 +1,7 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
 mod address_mismatch;
+mod database_metrics;
 pub mod database_problems;
 pub mod prometheus_metrics;
 pub mod support_archive;

@@ -1,7 +1,6 @@
 //! Counters of this node, and the text of `/metrics`.
 //!
-//! Labels come from fixed sets, such as method names and outcomes. Client input never becomes a
-//! label.
+//! Labels come from bounded sets, such as outcomes and the names of databases.
 
 use crate::engine::Engine;
 use crate::state::metrics::OutcomeLabel;
@@ -46,6 +45,7 @@ pub fn render_metrics(engine: &Engine) -> String {
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     }
+    super::database_metrics::register_database_metrics(engine, &mut registry);
     let mut text = String::new();
     match encode(&mut text, &registry) {
         Ok(()) => text,

@@ -61,10 +61,12 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
         DeviceActionKind::Run(program) => format!("run {program}"),
         DeviceActionKind::Restart(_) => describe_escalation_steps(machine, &status),
     };
+    let primaries = quorum_guard::check_databases_survive(machine).await?;
     let steps = [
         run.bool_param("drain", false).then(|| "drain".to_owned()),
         pending_work.map(|work| format!("wait for {work}")),
         quorum_guard::affected_cluster_node(machine).map(|node| format!("alone, as node {node}")),
+        (!primaries.is_empty()).then(|| format!("switch over {}", primaries.join(", "))),
         Some(act),
         run.bool_param("resume", false).then(|| "resume".to_owned()),
     ];

@@ -1,9 +1,10 @@
 //! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
-//! time.
+//! time, and the primaries of databases leave them first.
 
 use super::action_params::DeviceActionKind;
 use super::device_handle::DeviceActionContext;
 use crate::JobError;
+use crate::database_switchover::DatabasesOnNode;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -24,6 +25,23 @@ const STEADY_S: u64 = 5;
 pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option<u32> {
     let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
+}
+
+fn affected_databases<'a>(machine: &DeviceActionContext<'a>) -> Option<DatabasesOnNode<'a>> {
+    let node = affected_cluster_node(machine)?;
+    let remedy = (!machine.call.is_forced).then_some("bring a standby back, or use db_stop");
+    Some(DatabasesOnNode { run: machine.run, node, stops_instances: true, remedy })
+}
+
+/// Declines the job if a database would take no writes while the device is down. Returns the names
+/// of the databases that need a switchover.
+pub(crate) async fn check_databases_survive(
+    machine: &DeviceActionContext<'_>,
+) -> Result<Vec<String>, JobError> {
+    match affected_databases(machine) {
+        Some(databases) => databases.check().await,
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Declines the job if the device appears to be a cluster node but its registry entry's `node`
@@ -133,11 +151,9 @@ pub(crate) async fn confirm_quorum_survives(
 }
 
 /// If the action may take down a cluster node, acquires the `nodes` lock and confirms the majority.
-/// Transfers leadership if that node is the master.
+/// Moves the node's primaries away, and transfers leadership if the node is the master.
 pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    if affected_cluster_node(machine).is_none() {
-        return Ok(());
-    }
+    let Some(databases) = affected_databases(machine) else { return Ok(()) };
     let world = machine.run.world();
     let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
@@ -157,6 +173,7 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
         }
     }
     confirm_quorum_survives(machine).await?;
+    databases.switch_over(&[]).await?;
     step_down_if_affected(machine).await
 }
 

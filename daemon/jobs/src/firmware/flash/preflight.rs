@@ -133,5 +133,6 @@ async fn check_restart_allowed(
     )?;
     machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
     quorum_guard::check_quorum_survives(machine, &[])?;
+    quorum_guard::check_databases_survive(machine).await?;
     decline_if(acts::in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`")))
 }

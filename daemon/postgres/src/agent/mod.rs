@@ -3,25 +3,26 @@
 //! The agent outlives its daemon, and then ends with its PostgreSQL. The next daemon's agent kills
 //! it and adopts the running server.
 
+mod actions;
+
 use crate::daemon_pipes::AgentDaemonPipes;
 use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
 use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
-use crate::primary_connection::{PrimaryDataCopy, PrimaryReadinessCheck};
+use crate::primary_connection::PrimaryReadinessCheck;
 use crate::programs::PostgresPrograms;
-use crate::psql_session::{PsqlQueryError, PsqlSession, local_psql};
+use crate::psql_session::{PsqlQueryError, PsqlSession};
 use crate::server_log::{ServerLogOffset, append_agent_log};
-use crate::server_process::{PostmasterProcess, send_signal};
-use crate::{crash_recovery, server_config, system_user, timeline_files};
+use crate::server_process::PostmasterProcess;
+use crate::{control_file, server_config, system_user, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{InstanceRole, InstanceStatus, PostgresAgentInput};
 use tiebeam_databases::agent_rules::observation::{
-    InstanceObservation, OldDataDisposal, PostgresAgentAction, PostgresServerState,
-    ReadyPrimaryCheck, ReplicationSettings, RequestedCheckpoint,
+    InstanceObservation, PostgresAgentAction, PostgresServerState, ReadyPrimaryCheck,
+    ReplicationSettings, RequestedCheckpoint,
 };
 use tiebeam_databases::agent_rules::{InstanceMetadata, PostgresAgentRules};
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The poll interval for [`CHANGE_DURATION`] after an action or a new input.
@@ -29,7 +30,6 @@ const POLL_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(20);
 const CHANGE_DURATION: Duration = Duration::from_secs(3);
 /// The interval at which the agent checks between two polls that the postmaster still runs.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
-const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 struct PostgresAgent {
@@ -41,6 +41,8 @@ struct PostgresAgent {
     server: PostmasterProcess,
     session: Option<PsqlSession>,
     settings: ReplicationSettings,
+    /// The revision in the configuration file that this agent wrote last.
+    written_revision: Option<u64>,
     /// The last checkpoint, with its `psql` while it runs.
     checkpoint: Option<(u64, Option<Child>)>,
     primary_check: PrimaryReadinessCheck,
@@ -117,6 +119,7 @@ impl PostgresAgent {
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
             settings: server_config::read_settings(&directory).unwrap_or_default(),
+            written_revision: None,
             checkpoint: None,
             primary_check: PrimaryReadinessCheck::default(),
             ready_primary: None,
@@ -190,10 +193,12 @@ impl PostgresAgent {
         is_done
     }
 
-    /// Follows changes that leave the role alone, such as a new address of the primary's node.
+    /// Follows changes that leave the role alone: new parameters, or the primary's new address.
     fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) {
-        let is_standby = seen.poll().is_some_and(|poll| poll.in_recovery && !poll.is_streaming);
-        if is_standby && !input.spec.failover.held && !seen.has_disk_failed {
+        let Some(poll) = seen.poll() else { return };
+        let is_disconnected = poll.in_recovery && !poll.is_streaming;
+        let is_outdated = self.written_revision != Some(input.spec.revision);
+        if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
             // A failure shows at the next action that writes the file.
             let _ = self.configure(input, self.settings.clone());
         }
@@ -226,6 +231,8 @@ impl PostgresAgent {
             has_disk_failed: self.disk.failure().is_some(),
             is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
             free_bytes: self.disk.free_and_total().map(|[free, _]| free),
+            has_raised_limits: !input.spec.failover.writable
+                && control_file::has_raised_limits(&self.directory.data, &input.parameters),
         }
     }
 
@@ -307,6 +314,8 @@ impl PostgresAgent {
             self.set_aside = (paths, Some(Instant::now()));
         }
         InstanceStatus {
+            replay_lag_bytes: self.session.as_ref().and_then(|session| session.replay_lag_bytes),
+            loaded: self.session.as_ref().and_then(|session| session.loaded.clone()),
             pid: self.server.running_pid(),
             directory: self.directory.root.clone(),
             error,
@@ -315,172 +324,5 @@ impl PostgresAgent {
             set_aside: self.set_aside.0.clone(),
             ..status
         }
-    }
-
-    fn perform(
-        &mut self,
-        action: &PostgresAgentAction,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
-    ) -> Result<(), String> {
-        match action {
-            PostgresAgentAction::InstallSeed => {
-                let seed = self.directory.seed(&input.spec.failover.seed);
-                self.directory.rename(&seed, &self.directory.data)
-            }
-            PostgresAgentAction::Start(settings) => {
-                self.stop_server(false, pipes)?;
-                server_config::write_access_files(&self.directory, &self.system_user)?;
-                self.configure(input, settings.clone())?;
-                self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
-                // Data that was found stale must not add WAL to a timeline that has gone on.
-                if self.rules.metadata.raft_id != 0 {
-                    crash_recovery::run_if_crashed(&self.directory, &self.programs, pipes);
-                }
-                self.server.start_as_standby(&self.directory, &self.programs, input)
-            }
-            PostgresAgentAction::StopFast => {
-                self.checkpoint_before_stop(input, pipes);
-                self.stop_server(true, pipes)
-            }
-            PostgresAgentAction::StopImmediately => self.stop_server(false, pipes),
-            PostgresAgentAction::Configure(settings) => self.configure(input, settings.clone()),
-            PostgresAgentAction::StopWalReceiver => {
-                let pid = self.session.as_ref().and_then(|session| session.wal_receiver);
-                pid.into_iter().for_each(|pid| send_signal(pid, nix::sys::signal::SIGTERM));
-                Ok(())
-            }
-            PostgresAgentAction::RemoveTimelinesAbove(timeline) => {
-                self.stop_server(true, pipes)?;
-                timeline_files::remove_timelines_above(&self.directory.data, *timeline)
-            }
-            PostgresAgentAction::Promote { from, epoch } => {
-                timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
-                self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
-            }
-            PostgresAgentAction::SetSuperuserPassword => {
-                let password = input.superuser_password.replace('\'', "''");
-                self.execute(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD '{password}'"))?;
-                self.rules.metadata.has_superuser_password = true;
-                Ok(())
-            }
-            PostgresAgentAction::Checkpoint { generation } => {
-                self.copy_partial_segments_once();
-                self.start_checkpoint(*generation, input)
-            }
-            PostgresAgentAction::Rewind => {
-                let result = self.data_copy(input).rewind(pipes);
-                match &result {
-                    Ok(()) => self.rules.note_copy_finished(&input.spec),
-                    Err(failure) if failure.left_data_intact() => {
-                        self.rules.note_rewind_not_begun()
-                    }
-                    Err(_) => {}
-                }
-                self.save_metadata().and(result.map_err(|failure| failure.message))
-            }
-            PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
-        }
-    }
-
-    fn copy_partial_segments_once(&mut self) {
-        if self.segment_copy.is_none() {
-            // The copy takes a moment, and the database need not wait for it.
-            let data = self.directory.data.clone();
-            self.segment_copy = Some(std::thread::spawn(move || {
-                timeline_files::copy_partial_segments(&data);
-            }));
-        }
-    }
-
-    fn data_copy<'a>(&'a self, input: &'a PostgresAgentInput) -> PrimaryDataCopy<'a> {
-        PrimaryDataCopy { directory: &self.directory, programs: &self.programs, input }
-    }
-
-    fn execute(&mut self, statement: &str) -> Result<(), String> {
-        let mut session = self.session.take().ok_or("the agent has no session")?;
-        session.execute(statement)?;
-        self.session = Some(session);
-        Ok(())
-    }
-
-    fn configure(
-        &mut self,
-        input: &PostgresAgentInput,
-        settings: ReplicationSettings,
-    ) -> Result<(), String> {
-        if server_config::write_config(&self.directory, input, &settings)? {
-            self.server.reload();
-        }
-        self.settings = settings;
-        Ok(())
-    }
-
-    fn start_checkpoint(
-        &mut self,
-        generation: u64,
-        input: &PostgresAgentInput,
-    ) -> Result<(), String> {
-        self.cancel_checkpoint();
-        let mut command = local_psql(&self.programs, &self.directory.sockets, input.port);
-        let psql = command.args(["--command", "CHECKPOINT"]).spawn();
-        self.checkpoint =
-            Some((generation, Some(psql.map_err(crate::cannot("run", "psql".as_ref()))?)));
-        Ok(())
-    }
-
-    /// Shortens the shutdown, and makes a standby record its final position for `pg_rewind`.
-    fn checkpoint_before_stop(&mut self, input: &PostgresAgentInput, pipes: &mut AgentDaemonPipes) {
-        if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
-            return;
-        }
-        let deadline = Instant::now() + STOP_CHECKPOINT_TIMEOUT;
-        while self.checkpoint_progress().is_some_and(|checkpoint| !checkpoint.is_done)
-            && Instant::now() < deadline
-            && !pipes.input.spec.stop_immediately
-        {
-            pipes.pause();
-        }
-    }
-
-    fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
-        self.close_sessions();
-        let stopped = self.server.stop(is_fast, &mut || pipes.pause());
-        let _ = self.segment_copy.take().map(std::thread::JoinHandle::join);
-        stopped
-    }
-
-    fn rebuild(
-        &mut self,
-        disposal: OldDataDisposal,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
-    ) -> Result<(), String> {
-        self.stop_server(false, pipes)?;
-        let copy = self.data_copy(input).base_backup(pipes);
-        let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
-            && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
-        let copy = copy.map_err(|failure| failure.message);
-        if copy.is_err() && !needs_room {
-            return copy.map(drop);
-        }
-        self.rules.metadata.is_incomplete = true;
-        self.save_metadata()?;
-        if disposal == OldDataDisposal::SetAside && self.directory.data.exists() {
-            self.directory.set_data_aside()?;
-        }
-        let old = self.directory.root.join("data.old");
-        remove_tree(&old)?;
-        if self.directory.data.exists() {
-            self.directory.rename(&self.directory.data, &old)?;
-        }
-        let installed = copy.and_then(|copy| self.directory.rename(&copy, &self.directory.data));
-        if installed.is_ok() {
-            self.rules.note_copy_finished(&input.spec);
-            self.save_metadata()?;
-        }
-        // Removing a large directory takes long, and the instance need not wait for it.
-        std::thread::spawn(move || remove_tree(&old));
-        installed
     }
 }

@@ -1,0 +1,151 @@
+//! `tiebeam databases`: prints one row for each database, worst first.
+
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::list_formats::CliOutputFormat;
+use crate::cli::output::output_settings::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::cmp::Reverse;
+
+const COLUMNS: [&str; 8] =
+    ["database", "state", "primary", "standbys", "failover", "lag", "backup", "problem"];
+
+/// List the databases with their primary, standbys and worst problem
+///
+/// The state is running (it takes writes), startup (it should, and does not), shutdown or setup
+/// (stopped). `tiebeam exec db_info db_name: NAME` has the details.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "databases", verbatim_doc_comment)]
+pub struct DatabasesCommand {
+    /// Only these databases
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
+
+/// The fields of `db_info` that a row needs.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DatabaseInfoOutput {
+    name: String,
+    state: String,
+    primary: Option<String>,
+    failover_ready: bool,
+    problems: Vec<String>,
+    instances: Vec<InstanceInfoOutput>,
+    config: ActiveNodesOutput,
+}
+
+#[derive(Deserialize)]
+struct InstanceInfoOutput {
+    role: String,
+    lag_bytes: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ActiveNodesOutput {
+    active: Vec<u32>,
+    vacancies: usize,
+}
+
+/// One database, as the formats other than the table print it.
+#[derive(Serialize)]
+struct DatabaseListRow {
+    name: String,
+    state: String,
+    primary: Option<String>,
+    standbys: usize,
+    standbys_wanted: usize,
+    failover_ready: bool,
+    /// The lag of the standby that is furthest behind.
+    lag_bytes: Option<u64>,
+    problems: Vec<String>,
+}
+
+impl From<DatabaseInfoOutput> for DatabaseListRow {
+    fn from(info: DatabaseInfoOutput) -> DatabaseListRow {
+        let standbys = || info.instances.iter().filter(|instance| instance.role == "standby");
+        DatabaseListRow {
+            standbys: standbys().count(),
+            standbys_wanted: (info.config.active.len() + info.config.vacancies).saturating_sub(1),
+            lag_bytes: standbys().filter_map(|standby| standby.lag_bytes).max(),
+            name: info.name,
+            state: info.state,
+            primary: info.primary,
+            failover_ready: info.failover_ready,
+            problems: info.problems,
+        }
+    }
+}
+
+fn format_bytes(bytes: u64) -> String {
+    let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, size)| bytes >= *size) {
+        Some((unit, size)) => format!("{} {unit}", bytes / size),
+        None => format!("{bytes} B"),
+    }
+}
+
+impl DatabaseListRow {
+    fn is_down(&self) -> bool {
+        self.state == "startup"
+    }
+
+    fn cells(&self) -> Vec<(String, TextColour)> {
+        let plain = |text: Option<String>| (text.unwrap_or("-".to_owned()), TextColour::Plain);
+        let state_colour = match self.state.as_str() {
+            "running" => TextColour::Good,
+            _ if self.is_down() => TextColour::Bad,
+            _ => TextColour::Warning,
+        };
+        let failover = match self.failover_ready {
+            true => ("ready".to_owned(), TextColour::Good),
+            false => ("no".to_owned(), TextColour::Warning),
+        };
+        vec![
+            plain(Some(self.name.clone())),
+            (self.state.clone(), state_colour),
+            plain(self.primary.clone()),
+            plain(Some(format!("{} of {}", self.standbys, self.standbys_wanted))),
+            failover,
+            plain(self.lag_bytes.map(format_bytes)),
+            // Tiebeam has no job that makes a backup. Pipes rely on the column's place.
+            plain(Some("never".to_owned())),
+            plain(self.problems.first().cloned()),
+        ]
+    }
+}
+
+fn render_databases(mut rows: Vec<DatabaseListRow>, screen: &OutputSettings) -> String {
+    rows.sort_by_key(|row| Reverse((row.is_down(), !row.problems.is_empty())));
+    if screen.json || screen.format.is_some_and(|format| format != CliOutputFormat::Table) {
+        return screen.render_value(&json!(rows));
+    }
+    screen.render_table(&COLUMNS, &Vec::from_iter(rows.iter().map(DatabaseListRow::cells)))
+}
+
+impl RunnableSubcommand for DatabasesCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let client = session.client()?;
+        let read = |job, params| {
+            let result = client.run(job, params, &StartOptions::volatile());
+            result.map(|result| result.result_output.unwrap_or_default())
+        };
+        let names = match self.names.is_empty() {
+            true => serde_json::from_value(read("db_list", json!({}))?).unwrap_or_default(),
+            false => self.names,
+        };
+        let mut rows = Vec::new();
+        for name in names {
+            let info = serde_json::from_value(read("db_info", json!({"db_name": name}))?);
+            let info = info.unwrap_or(DatabaseInfoOutput { name, ..Default::default() });
+            rows.push(DatabaseListRow::from(info));
+        }
+        session.print(&render_databases(rows, &session.screen))?;
+        Ok(CliExitStatus::Ok)
+    }
+}

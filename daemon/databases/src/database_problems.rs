@@ -1,0 +1,164 @@
+//! Describes a database's problems for operators, each with its remedy.
+
+use crate::agent_protocol::{InstanceRole, InstanceStatus};
+use crate::agent_rules::FREE_BYTES_MIN;
+use crate::database_health::{DatabaseHealth, DatabaseRunState};
+use crate::size_units::format_size;
+use tiebeam_core::State;
+use tiebeam_core::database_failover::{DatabaseFailoverState, RequiredElectionReports};
+
+impl DatabaseHealth {
+    /// Says for each of these nodes why it cannot report, such as `n11 is offline`.
+    pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {
+        let describe = |node: &u32| {
+            let condition = match (self.role(*node), self.status(*node)) {
+                (InstanceRole::Offline, _) if !cluster.members.contains_key(node) => {
+                    "is not in the cluster"
+                }
+                (InstanceRole::Offline, _) => "is offline",
+                (InstanceRole::Failed, _) => "has failed",
+                (InstanceRole::Rebuilding, _) => "is rebuilding",
+                (_, Some(status)) if !status.has_data => "has no complete data",
+                (_, Some(status)) if !status.is_trusted => "has data that may be stale",
+                (InstanceRole::Standby, _) => "is catching up",
+                (InstanceRole::Stopped, _) => "is stopped",
+                (InstanceRole::Primary, _) => "still runs as the primary",
+                (InstanceRole::Starting, _) => "is starting",
+            };
+            format!("{} {condition}", cluster.node_name(*node))
+        };
+        Vec::from_iter(nodes.iter().map(describe)).join(", ")
+    }
+
+    /// The database's problems, worst first, without its name.
+    pub fn problems(&self, cluster: &State) -> Vec<String> {
+        let name = &self.database.name;
+        let Some(state) = &self.database.failover else {
+            return vec![format!("it has no data; remove it with db_delete db_name: {name}")];
+        };
+        let mut problems = Vec::new();
+        if state.held {
+            problems.push(format!(
+                "it is held since the cluster was recovered or restored; join its nodes again, \
+                 then run db_failover db_name: {name}"
+            ));
+        } else if self.run_state() == DatabaseRunState::Startup {
+            problems.push(self.describe_outage(cluster, state));
+        } else if self.run_state() == DatabaseRunState::Running {
+            problems.extend(self.describe_lost_standbys(cluster, state));
+            problems.extend(self.describe_node_lists(cluster, state));
+            problems.extend(self.describe_pending_restart());
+        }
+        for (node, instance) in self.instances.iter().chain(&self.spares) {
+            let texts = instance.status.iter().flat_map(instance_problems);
+            problems.extend(texts.map(|text| format!("on {}, {text}", cluster.node_name(*node))));
+        }
+        problems
+    }
+
+    fn describe_outage(&self, cluster: &State, state: &DatabaseFailoverState) -> String {
+        let primary = cluster.node_name(state.last);
+        match self.primary() {
+            Some(_) if state.writable => return format!("the primary {primary} is read-only"),
+            Some(_) => return format!("the primary {primary} waits for a standby to take writes"),
+            None => {}
+        }
+        let needed = match state.needs {
+            RequiredElectionReports::Usual => {
+                [&state.last].into_iter().chain(&state.quorum).collect()
+            }
+            _ => Vec::from_iter(self.instances.keys()),
+        };
+        let has_reported = |node: &u32| {
+            let instance = self.instances.get(node);
+            let status = instance.and_then(|instance| instance.status_in_epoch(state.epoch));
+            match state.primary {
+                None => status.is_some_and(|status| status.report.is_some()),
+                Some(primary) => *node != primary && instance.is_some_and(|i| i.can_report()),
+            }
+        };
+        let missing = Vec::from_iter(needed.into_iter().copied().filter(|n| !has_reported(n)));
+        if missing.is_empty() {
+            return "there is no primary; an election is under way".to_owned();
+        }
+        format!(
+            "there is no primary, and these instances may have the newest commits: {}; bring them \
+             back, or accept a loss with db_failover db_name: {} force: true",
+            self.describe_instances(cluster, &missing),
+            self.database.name
+        )
+    }
+
+    fn describe_lost_standbys(
+        &self,
+        cluster: &State,
+        state: &DatabaseFailoverState,
+    ) -> Option<String> {
+        let primary = cluster.node_name(state.last);
+        if self.primary().is_none() {
+            return Some(format!("the primary runs, but the daemon of {primary} is offline"));
+        }
+        let is_lost = |node: &u32| !self.is_streaming(*node);
+        let standbys = self.instances.keys().copied().filter(|node| *node != state.last);
+        let lost = self.describe_instances(cluster, &Vec::from_iter(standbys.filter(is_lost)));
+        if lost.is_empty() {
+            return None;
+        }
+        let effect = if state.quorum.is_empty() {
+            format!("no failover is possible, and commits are on {primary} alone")
+        } else if state.quorum.iter().all(is_lost) {
+            "commits may wait for a standby".to_owned()
+        } else if state.quorum.iter().any(is_lost) {
+            "no failover is possible".to_owned()
+        } else {
+            "a standby is missing".to_owned()
+        };
+        Some(format!("{lost}: {effect}"))
+    }
+
+    fn describe_node_lists(&self, cluster: &State, state: &DatabaseFailoverState) -> Vec<String> {
+        let config = &self.database.config;
+        let primary = cluster.node_name(state.last);
+        let mut problems = Vec::new();
+        if !config.active.contains(&state.last) {
+            problems.push(format!("the primary {primary} is no active node: run db_switchover"));
+        }
+        if config.vacancies > 0 {
+            let names = Vec::from_iter(config.suspended.iter().map(|n| cluster.node_name(*n)));
+            let is_alone = config.active.len() == 1;
+            problems.push(format!(
+                "a standby is missing while {} is suspended{}: run db_resume_nodes or db_enlarge",
+                names.join(" or "),
+                if is_alone { format!(", and commits are on {primary} alone") } else { "".into() }
+            ));
+        }
+        problems
+    }
+
+    fn describe_pending_restart(&self) -> Option<String> {
+        let names = self.pending_restart_names().join(", ");
+        (!names.is_empty()).then(|| format!("a restart is pending for {names}: run db_restart"))
+    }
+}
+
+fn instance_problems(status: &InstanceStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    problems.extend(status.error.iter().map(|error| format!("the instance fails: {error}")));
+    if let Some([free, total]) = status.disk_bytes
+        && (free < total / 10 || free < FREE_BYTES_MIN)
+    {
+        problems.push(format!(
+            "the disk has {} of {} free; below {} the primary is read-only",
+            format_size(free),
+            format_size(total),
+            format_size(FREE_BYTES_MIN)
+        ));
+    }
+    for directory in &status.set_aside {
+        problems.push(format!(
+            "data of another history is kept for 7 days in {}; save what you need, then remove it",
+            directory.display()
+        ));
+    }
+    problems
+}

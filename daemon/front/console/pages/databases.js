@@ -1,0 +1,198 @@
+// The list of databases, worst first, and the page of one database.
+
+import { pageUrl } from "../address.js";
+import { denialReason, read, readOrThrow } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import { escapeInvisible } from "../view/json.js";
+import { toTimestamp } from "../view/time.js";
+import { ACTIONS, badge, card, definitionList, jobButton, notice, table } from "../view/widgets.js";
+import { TIMELINE_COLUMNS } from "./timeline.js";
+
+const RELOAD_MS = 2000;
+/** Events reload less often than the state, because the master reads the history for them. */
+const EVENTS_RELOAD_MS = 30_000;
+const EVENTS_MAX = 20;
+
+/** The label and the colour of each of ConfD's states. @type {Record<string, string[]>} */
+const STATES = {
+  running: ["running", "good"],
+  startup: ["no writes", "bad"],
+  shutdown: ["stopping", "doubtful"],
+  setup: ["stopped", "doubtful"],
+};
+/** @type {Record<string, string>} */
+const ROLE_TONES = { primary: "good", standby: "good", starting: "busy", rebuilding: "busy" };
+
+/** @param {any} info */
+const stateBadge = (info) => badge(STATES[info.state][0], STATES[info.state][1]);
+
+/** @param {any} info */
+const failoverBadge = (info) => (info.failover_ready ? badge("ready") : badge("no", "doubtful"));
+
+/** @param {number | null} bytes */
+function formatBytes(bytes) {
+  if (bytes === null) return null;
+  const power = Math.min(3, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB"][power]}`;
+}
+
+/** @param {any} info @returns {any[]} */
+const streamingStandbys = (info) =>
+  info.instances.filter((/** @type {any} */ one) => one.role === "standby");
+
+/** @param {any} info */
+const standbyCount = (info) =>
+  `${streamingStandbys(info).length} of ${info.config.active.length + info.config.vacancies - 1}`;
+
+/** @param {any} info */
+function largestLag(info) {
+  const lags = streamingStandbys(info).flatMap((one) => one.lag_bytes ?? []);
+  return lags.length ? formatBytes(Math.max(...lags)) : null;
+}
+
+/** @param {any} info */
+const severity = (info) => 2 * Number(info.state === "startup") + Number(info.problems.length > 0);
+
+/** @type {import("../view/widgets.js").Column[]} */
+const LIST_COLUMNS = [
+  {
+    head: "Database",
+    cell: ({ name }) => html`<a class="whole" href=${pageUrl(`databases/${name}`)}>${name}</a>`,
+  },
+  { head: "State", cell: stateBadge },
+  { head: "Primary", cell: (info) => info.primary, wide: true },
+  {
+    head: "Standbys",
+    cell: (info) => html`<span class="whole">${standbyCount(info)}</span>`,
+    wide: true,
+  },
+  { head: "Failover", cell: failoverBadge, wide: true },
+  { head: "Lag", cell: (info) => html`<span class="whole">${largestLag(info)}</span>`, wide: true },
+  { head: "Problem", cell: (info) => escapeInvisible(info.problems[0] ?? "") },
+];
+
+/** @returns {import("../address.js").Page} */
+export function databases() {
+  /** @type {unknown} */
+  let content;
+  return {
+    title: "Databases",
+    view: () =>
+      html`<h1>Databases</h1>
+        ${content}`,
+    async load() {
+      /** @type {string[]} */
+      const names = await read("db_list");
+      const infos = await Promise.all(names.map((db_name) => readOrThrow("db_info", { db_name })));
+      infos.sort((one, other) => severity(other) - severity(one));
+      content = html`${card("", table(LIST_COLUMNS, infos, "No databases."))}
+        <div class="row">
+          ${jobButton("Create a database", "db_create", {}, await denialReason("db_create"))}
+        </div>`;
+      return RELOAD_MS;
+    },
+  };
+}
+
+/** @param {any} info @param {any} instance */
+function instanceAction(info, { name, role }) {
+  const db_name = info.name;
+  if (info.nodes.suspended.includes(name))
+    return jobButton("Resume", "db_resume_nodes", { db_name, node_list: name });
+  if (role === "standby") return jobButton("Make primary", "db_switchover", { db_name, to: name });
+  if (role === "offline" || role === "failed")
+    return jobButton("Suspend", "db_suspend_nodes", { db_name, node_list: name });
+  return null;
+}
+
+/** @param {any} info */
+const instanceTable = (info) =>
+  table(
+    [
+      { head: "Node", cell: (one) => one.name },
+      {
+        head: "Role",
+        cell: (one) =>
+          html`${badge(one.role, ROLE_TONES[one.role])}
+          ${info.nodes.suspended.includes(one.name) ? badge("suspended") : null}`,
+      },
+      { head: "Timeline", cell: (one) => one.timeline, wide: true },
+      { head: "Lag", cell: (one) => formatBytes(one.lag_bytes) },
+      { head: "Directory", cell: (one) => escapeInvisible(one.folder ?? ""), wide: true },
+      { head: ACTIONS, cell: (one) => instanceAction(info, one) },
+    ],
+    info.instances,
+  );
+
+/** @param {any} info */
+const parameterTable = (info) =>
+  table(
+    [
+      { head: "Name", cell: (name) => html`<code>${name}</code>` },
+      { head: "Value", cell: (name) => escapeInvisible(info.config.parameters[name] ?? "default") },
+      {
+        head: "In force",
+        cell: (name) =>
+          info.pending_restart.includes(name) ? badge("after a restart", "doubtful") : "yes",
+      },
+    ],
+    [...new Set([...Object.keys(info.config.parameters), ...info.pending_restart])],
+    "All parameters have their default.",
+  );
+
+/** @param {any} info */
+const summary = (info) =>
+  definitionList({
+    Connect: html`<code>${info.connect}</code>`,
+    Failover: failoverBadge(info),
+    Standbys: standbyCount(info),
+    Reserves: info.nodes.reserve.join(", ") || "none",
+    PostgreSQL: info.version,
+    Memory: info.config.memory,
+    Volume: info["persistent volume"],
+  });
+
+/** @param {any} info */
+function jobButtons({ name: db_name, config }) {
+  const jobs = config.running
+    ? { Configure: "db_configure", Restart: "db_restart", Stop: "db_stop" }
+    : { Start: "db_start", Configure: "db_configure" };
+  const buttons = Object.entries(jobs).map(([label, job]) => jobButton(label, job, { db_name }));
+  return html`<div class="row">${buttons}</div>`;
+}
+
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
+export function database({ rest: name }) {
+  const about = `database:${name}`;
+  /** @type {any} */
+  let info;
+  /** @type {{rows: any[], until: number, state?: string}} */
+  let events = { rows: [], until: 0 };
+  const details = () => [
+    info.problems.map((/** @type {string} */ text) => notice("bad", text)),
+    jobButtons(info),
+    card("", summary(info)),
+    card("Instances", instanceTable(info)),
+    card("Parameters", parameterTable(info)),
+    card("Events and jobs", [
+      table(TIMELINE_COLUMNS, events.rows, "Nothing happened in the last day."),
+      html`<p><a href=${pageUrl("history", { about, since: "30d" })}>The last 30 days</a></p>`,
+    ]),
+  ];
+  return {
+    title: name,
+    view: () =>
+      html`<h1>${name} ${info && stateBadge(info)}</h1>
+        ${info && details()}`,
+    async load() {
+      info = await readOrThrow("db_info", { db_name: name });
+      const state = JSON.stringify([info.state, info.primary, info.failover_ready, info.config]);
+      if (state !== events.state || Date.now() > events.until) {
+        const since = toTimestamp("1d");
+        const { rows } = await read("what_happened", { about, since, limit: EVENTS_MAX });
+        events = { rows: rows.reverse(), until: Date.now() + EVENTS_RELOAD_MS, state };
+      }
+      return RELOAD_MS;
+    },
+  };
+}

@@ -1,0 +1,117 @@
+//! Finds the database that a job names, and declines the job if its state does not fit.
+
+use crate::database_handle::DatabaseHandle;
+use crate::error::check_param_range;
+use crate::{JobError, Run};
+use serde_json::Value;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::{self, ResolvedDatabase, restarts_lock_path};
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_proto::RpcError;
+
+const TIMEOUT_MAX_S: i64 = 86_400;
+
+pub(super) const DB_NAME: Param =
+    Param::mandatory("db_name", ParamType::Line, "the database's name");
+pub(super) const TIMEOUT: Param = Param::optional(
+    "timeout",
+    ParamType::Int,
+    "seconds to wait for the instances; the change stays afterwards (default: 600)",
+);
+
+/// The defaults for a job that reads one database.
+pub(super) const READ: JobDeclaration = JobDeclaration {
+    group: "database",
+    params: &[DB_NAME],
+    groups: &["root", "exaadm", "exadbadm"],
+    examples: &[r#"{"db_name": "shop"}"#],
+    state_check: |state, _, params| find_database(state, params).map(drop),
+    since_level: feature_level::DATABASES,
+    ..JobDeclaration::READ
+};
+
+/// The defaults for a job that acts on one database. It holds no lock while it waits, because
+/// `db_failover` may be the remedy for that wait.
+pub(super) const ACT: JobDeclaration = JobDeclaration {
+    kind: JobDeclaration::ACT.kind,
+    execution: JobDeclaration::ACT.execution,
+    deadline_s: Some(7 * 86_400),
+    precheck: |params| check_param_range(params, "timeout", 0..=TIMEOUT_MAX_S),
+    ..READ
+};
+
+/// The defaults for a job that changes a database's nodes or parameters.
+pub(super) const CHANGE: JobDeclaration =
+    JobDeclaration { since_level: feature_level::DATABASE_CHANGES, ..ACT };
+
+/// The defaults for a job that restarts instances. Two such jobs never run at the same time.
+pub(super) const RESTART: JobDeclaration = JobDeclaration {
+    locks: |_, params| vec![JobPathLock::write(restarts_lock_path(database_name(params)))],
+    ..CHANGE
+};
+
+pub(super) fn database_name(params: &Params) -> &str {
+    params.get("db_name").and_then(Value::as_str).unwrap_or_default()
+}
+
+pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDatabase, RpcError> {
+    let name = database_name(params);
+    database_config::database(state, name).ok_or_else(|| {
+        let databases = database_config::databases(state);
+        RpcError::no_such("db_name", "database", name, databases.keys().map(String::as_str))
+    })
+}
+
+/// The database that the job names.
+pub(super) fn named_database(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
+    let database = find_database(&run.state(), run.params())?;
+    Ok(DatabaseHandle::new(run, &database).with_timeout_param())
+}
+
+/// The newest health. Declines the job for a database that is held or has no data.
+pub(super) async fn changeable_health(
+    database: &DatabaseHandle<'_>,
+) -> Result<DatabaseHealth, JobError> {
+    let health = database.health().await?;
+    if health.database.is_held() || health.database.failover.is_none() {
+        let problems = health.problems(&database.run.state());
+        let why = problems.first().map_or("", String::as_str);
+        return Err(JobError::Declined(format!("{}: {why}", database.name)));
+    }
+    Ok(health)
+}
+
+/// The primary. Declines the job unless the database takes writes, and its agent answers.
+pub(super) fn writable_primary(
+    database: &DatabaseHandle<'_>,
+    health: &DatabaseHealth,
+) -> Result<u32, JobError> {
+    let name = &database.name;
+    match health.primary() {
+        _ if !health.database.config.running => {
+            Err(JobError::Declined(format!("{name} is stopped: use db_start first")))
+        }
+        Some((primary, _)) if health.run_state() == DatabaseRunState::Running => Ok(primary),
+        _ => Err(JobError::Declined(format!("{name}: {}", database.describe(health)))),
+    }
+}
+
+/// Declines the job unless all instances that could take writes have stopped.
+pub(super) fn ensure_stopped(health: &DatabaseHealth, purpose: &str) -> Result<(), JobError> {
+    if health.run_state() == DatabaseRunState::Setup {
+        return Ok(());
+    }
+    let name = &health.database.name;
+    Err(JobError::Declined(format!("{purpose} needs {name} to be stopped: use db_stop first")))
+}
+
+pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseHealth) {
+    let offline = health.instances.keys().filter(|n| health.role(**n) == InstanceRole::Offline);
+    for node in offline {
+        let name = run.state().node_name(*node);
+        run.warn(format!("{name} is offline: its instance follows when the node is back"));
+    }
+}

@@ -1,0 +1,198 @@
+//! `db_configure`: changes a database's parameters, memory, port or password.
+
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use super::parameter_checks::{self, PostgresParameterCheck};
+use super::rolling_restart::{self, RollingRestart};
+use super::{db_set, node_checks};
+use crate::data_volumes::{self, VolumeRequester};
+use crate::database_handle::DatabaseHandle;
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::node_requests::{AdminPasswordChange, VolumeOperation};
+use tiebeam_databases::size_units::format_size;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_configure",
+        summary: "Change a database's parameters, memory, port or password",
+        description: "PostgreSQL checks the new values first, and a wrong one changes nothing. \
+            Running instances load the change at once. Returns `{pending_restart}`, the names of \
+            the parameters that wait for `db_restart`.",
+        params: &[
+            DB_NAME,
+            Param::optional("params", ParamType::Lines, "all parameters, as name=value"),
+            Param::optional("params_add", ParamType::Lines, "parameters to set, as name=value"),
+            Param::optional("params_delete", ParamType::Lines, "names of parameters to remove"),
+            Param::optional("mem_size", ParamType::IntOrLine, "the memory of each instance"),
+            Param::optional("port", ParamType::Int, "the port; the database must be stopped"),
+            Param::optional("password", ParamType::Line, "admin's password; the database must run")
+                .with_secrecy(JobParamRedaction::Password),
+            Param::optional("strict", ParamType::Bool, "commits wait while there is no standby"),
+            Param::optional(
+                "volume_move_delay",
+                ParamType::Int,
+                "seconds for which a node is offline before a reserve replaces it",
+            ),
+            Param {
+                about: "a user id and a group id, which are only recorded",
+                ..data_volumes::OWNER
+            },
+            Param::optional(
+                "restart",
+                ParamType::Bool,
+                "restart as db_restart does, if a parameter needs it (default: false)",
+            ),
+            TIMEOUT,
+        ],
+        examples: &[r#"{"db_name": "shop", "params_add": "max_connections=200", "restart": true}"#],
+        precheck: |params| {
+            (database_lookup::ACT.precheck)(params)?;
+            parameter_checks::check_common_params(params)
+        },
+        ..database_lookup::RESTART
+    },
+    run: |run| Box::pin(db_configure(run)),
+};
+
+/// The result of the checks, which is memoized.
+#[derive(Serialize, Deserialize)]
+struct ConfigurationChange {
+    old: DatabaseConfig,
+    new: DatabaseConfig,
+    /// The configuration to go back to if an instance does not start.
+    fallback: DatabaseConfig,
+    /// The primary that gets the new password, if one was given.
+    password_node: Option<u32>,
+    warnings: Vec<String>,
+}
+
+/// The configuration with the job's parameters, except those for PostgreSQL.
+fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, JobError> {
+    let mut new = old.clone();
+    if run.param("mem_size").is_some() {
+        new.memory = format_size(data_volumes::size_param(run.params(), "mem_size")?);
+    }
+    if run.param("owner").is_some() {
+        new.owner = data_volumes::owner_param(run.params())?;
+    }
+    new.port = run.int_param("port").and_then(|port| port.try_into().ok()).unwrap_or(old.port);
+    new.strict = run.bool_param("strict", old.strict);
+    let delay_s = run.int_param("volume_move_delay").map(i64::unsigned_abs);
+    new.volume_move_delay = delay_s.unwrap_or(old.volume_move_delay);
+    Ok(new)
+}
+
+async fn requested_parameters(
+    check: &PostgresParameterCheck<'_>,
+    old: &DatabaseConfig,
+    warnings: &mut Vec<String>,
+) -> Result<BTreeMap<String, String>, JobError> {
+    let run = check.requester.run;
+    let mut parameters = match run.param("params") {
+        Some(_) => check.accepted("params", warnings).await?,
+        None => old.parameters.clone(),
+    };
+    for entry in run.list_param("params_delete").iter().flat_map(|text| text.split_whitespace()) {
+        let (name, _) = entry.split_once('=').unwrap_or((entry, ""));
+        let name = name.trim_start_matches('-').to_ascii_lowercase();
+        // A repeated call succeeds, as scripts expect.
+        if parameters.remove(&name).is_none() {
+            warnings.push(format!("`params_delete`: {name} is not set"));
+        }
+    }
+    parameters.extend(check.accepted("params_add", warnings).await?);
+    Ok(parameters)
+}
+
+/// Checks memory, port and the parameters together, on each node that answers.
+async fn check_nodes(
+    requester: &VolumeRequester<'_>,
+    health: &DatabaseHealth,
+    new: &DatabaseConfig,
+) -> Result<(), JobError> {
+    let old = &health.database;
+    let changed = ResolvedDatabase { config: new.clone(), ..old.clone() };
+    let nodes = new.listed_nodes().into_iter();
+    for node in nodes.filter(|node| data_volumes::is_online(requester.run, *node)) {
+        if new.memory != old.config.memory || new.port != old.config.port {
+            let found = node_checks::inspect_node(requester, node, &[new.port]).await?;
+            node_checks::check_memory(requester, node, &found, new)?;
+            if new.port != old.config.port {
+                node_checks::unused_ports(requester, node, found.free_ports, Some(new.port))?;
+            }
+        }
+        let parameters = changed.tuning_parameters();
+        if parameters != old.tuning_parameters() && new.active.contains(&node) {
+            let directory = old.directory_name();
+            let check = VolumeOperation::CheckStart { directory, version: new.version, parameters };
+            if let Some(error) = requester.query::<Option<String>>(node, check).await? {
+                let why = format!("the instance could not start: {error}; change the parameters");
+                return Err(requester.decline(node, why));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn plan_change(database: &DatabaseHandle<'_>) -> Result<ConfigurationChange, JobError> {
+    let run = database.run;
+    database_lookup::changeable_health(database).await?;
+    let health = rolling_restart::wait_until_loaded(database).await?;
+    let old = health.database.config.clone();
+    let mut new = requested_config(run, &old)?;
+    new.check_strict(health.database.volume.redundancy).map_err(JobError::Declined)?;
+    if new.strict && !old.strict && old.running && !health.is_failover_ready() {
+        let why = database.describe(&health);
+        return Err(JobError::Declined(format!("`strict` needs all standbys to stream: {why}")));
+    }
+    if new.port != old.port {
+        database_lookup::ensure_stopped(&health, "a new `port`")?;
+    }
+    let password = run.param("password");
+    let primary = password.map(|_| database_lookup::writable_primary(database, &health));
+    let password_node = primary.transpose()?;
+    let requester = VolumeRequester::for_database(run, &health.database);
+    let nodes = old.active.iter().copied();
+    let node = nodes.min_by_key(|node| !data_volumes::is_online(run, *node)).unwrap_or_default();
+    let check = PostgresParameterCheck { requester: &requester, node, version: old.version };
+    let mut warnings = Vec::new();
+    new.parameters = requested_parameters(&check, &old, &mut warnings).await?;
+    check_nodes(&requester, &health, &new).await?;
+    let fallback = rolling_restart::config_in_force(&health);
+    Ok(ConfigurationChange { old, new, fallback, password_node, warnings })
+}
+
+async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
+    let run = database.run;
+    let resolved = database_lookup::find_database(&run.state(), run.params())?;
+    let password = run.str_param("password").unwrap_or_default();
+    let change = VolumeOperation::SetAdminPassword(AdminPasswordChange {
+        version: resolved.config.version,
+        port: resolved.config.port,
+        password: password.to_owned(),
+    });
+    VolumeRequester::for_database(run, &resolved).run_command("password", primary, change).await?;
+    db_set::run_as_child(database, "password", json!({"admin_password": password})).await
+}
+
+async fn db_configure(run: Run) -> Result<Value, JobError> {
+    let database = database_lookup::named_database(&run)?;
+    let change = run.memoize_across_reruns("plan", plan_change(&database)).await?;
+    change.warnings.iter().for_each(|warning| run.warn(warning));
+    if let Some(primary) = change.password_node {
+        set_password(&database, primary).await?;
+    }
+    db_set::write_change(&database, "configure", &change.old, &change.new).await?;
+    let mut health = rolling_restart::wait_until_loaded(&database).await?;
+    let is_needed = run.bool_param("restart", false) && !health.pending_restart_names().is_empty();
+    if run.memoize_across_reruns("restart", async { Ok(is_needed) }).await? {
+        health = RollingRestart { database: &database, fallback: &change.fallback }.run().await?;
+    }
+    database_lookup::warn_about_offline_nodes(&run, &health);
+    Ok(json!({"pending_restart": health.pending_restart_names()}))
+}

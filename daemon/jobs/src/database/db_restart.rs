@@ -1,0 +1,32 @@
+//! `db_restart`: restarts a database's instances, one at a time.
+
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use super::rolling_restart::{self, RollingRestart};
+use crate::{Job, JobError, Run};
+use serde_json::Value;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_restart",
+        summary: "Restart a database's instances, one at a time",
+        description: "Restarts each standby, and then switches over, which ends all sessions. A \
+            database without a standby restarts in place. If an instance does not start, the job \
+            stops there, and sets the pending parameters back to the values in force.",
+        params: &[DB_NAME, TIMEOUT],
+        ..database_lookup::RESTART
+    },
+    run: |run| Box::pin(db_restart(run)),
+};
+
+async fn db_restart(run: Run) -> Result<Value, JobError> {
+    let database = database_lookup::named_database(&run)?;
+    let in_force = async {
+        let health = database_lookup::changeable_health(&database).await?;
+        database_lookup::writable_primary(&database, &health)?;
+        Ok(rolling_restart::config_in_force(&rolling_restart::wait_until_loaded(&database).await?))
+    };
+    let fallback = run.memoize_across_reruns("fallback", in_force).await?;
+    RollingRestart { database: &database, fallback: &fallback }.run().await?;
+    Ok(Value::Null)
+}

@@ -1,0 +1,80 @@
+//! `db_switchover`: makes a standby the primary, without a crash of the old one.
+
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use crate::database_handle::DatabaseHandle;
+use crate::database_switchover::InstanceRestart;
+use crate::{Job, JobError, Run, node_selector};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_databases::database_health::DatabaseHealth;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_switchover",
+        summary: "Make a standby the primary of a database",
+        description: "Shuts the primary down cleanly, which ends its sessions, and starts it again \
+            as a standby. No commit is lost, whatever the redundancy. The job is declined unless \
+            the new primary streams, and fails if another instance wins. Returns `{from, to}`.",
+        params: &[
+            DB_NAME,
+            Param::optional(
+                "to",
+                ParamType::Nodes,
+                "the node of the new primary (default: the standby with the least lag)",
+            ),
+            TIMEOUT,
+        ],
+        examples: &[r#"{"db_name": "shop", "to": "n12"}"#],
+        ..database_lookup::RESTART
+    },
+    run: |run| Box::pin(db_switchover(run)),
+};
+
+/// Plans a switchover to the standby with the least lag among `allowed`.
+pub(super) fn plan_switchover(
+    database: &DatabaseHandle<'_>,
+    health: &DatabaseHealth,
+    mut allowed: Vec<u32>,
+) -> Result<InstanceRestart, JobError> {
+    let primary = database_lookup::writable_primary(database, health)?;
+    let target = health.switchover_candidates().into_iter().find(|node| allowed.contains(node));
+    if target.is_some() {
+        return Ok(InstanceRestart::new(health, primary, target));
+    }
+    allowed.retain(|node| *node != primary);
+    let why = match allowed.is_empty() {
+        true => "it has no other active node; use db_add_reserve_nodes and db_enlarge".to_owned(),
+        false => health.describe_instances(&database.run.state(), &allowed),
+    };
+    Err(JobError::Declined(format!("no standby can take {} over: {why}", database.name)))
+}
+
+async fn plan(database: &DatabaseHandle<'_>) -> Result<InstanceRestart, JobError> {
+    let health = database_lookup::changeable_health(database).await?;
+    let primary = database_lookup::writable_primary(database, &health)?;
+    let active = &health.database.config.active;
+    if database.run.param("to").is_none() {
+        return plan_switchover(database, &health, active.clone());
+    }
+    let mut allowed = node_selector::nodes_from_param(database.run, "to")?;
+    allowed.retain(|node| *node != primary && active.contains(node));
+    if allowed.is_empty() {
+        let standbys = active.iter().filter(|node| **node != primary);
+        let standbys = Vec::from_iter(standbys.map(|node| database.node_name(*node)));
+        return Err(JobError::Declined(format!(
+            "`to` names no standby of {}: the primary is {}, and the standbys are [{}]",
+            database.name,
+            database.node_name(primary),
+            standbys.join(", ")
+        )));
+    }
+    plan_switchover(database, &health, allowed)
+}
+
+async fn db_switchover(run: Run) -> Result<Value, JobError> {
+    let database = database_lookup::named_database(&run)?;
+    let restart = run.memoize_across_reruns("plan", plan(&database)).await?;
+    restart.switch_over(&database).await?;
+    let to = restart.prefer.map(|node| database.node_name(node));
+    Ok(json!({"from": database.node_name(restart.node), "to": to}))
+}

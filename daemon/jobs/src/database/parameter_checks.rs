@@ -1,0 +1,75 @@
+//! Checks the job parameters that `db_create` and `db_configure` share, and lets PostgreSQL check
+//! its own parameters.
+
+use crate::JobError;
+use crate::data_volumes::{self, VolumeRequester};
+use crate::error::check_param_range;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_databases::node_requests::VolumeOperation;
+use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
+use tiebeam_proto::RpcError;
+
+const MEMORY_BYTES_MIN: u64 = 64 << 20;
+
+pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
+    if params.contains_key("mem_size")
+        && data_volumes::size_param(params, "mem_size")? < MEMORY_BYTES_MIN
+    {
+        return Err(RpcError::invalid("mem_size", "a database needs at least 64 MiB"));
+    }
+    if params.get("password").is_some_and(|password| password == "") {
+        return Err(RpcError::invalid("password", "it is empty; give one, or leave it out"));
+    }
+    check_param_range(params, "port", 1024..=65535)?;
+    check_param_range(params, "volume_move_delay", 0..=i32::MAX.into())?;
+    data_volumes::owner_param(params)?;
+    given_parameters(params, "params")?;
+    given_parameters(params, "params_add").map(drop)
+}
+
+fn given_parameters(
+    params: &Params,
+    field: &str,
+) -> Result<BTreeMap<String, PostgresParameterValue>, RpcError> {
+    let entries = params.get(field).and_then(Value::as_array).into_iter().flatten();
+    let entries = Vec::from_iter(entries.filter_map(Value::as_str).map(str::to_owned));
+    parse_parameters(&entries).map_err(|why| RpcError::invalid(field, why))
+}
+
+/// Asks the PostgreSQL of one node about parameters.
+pub(super) struct PostgresParameterCheck<'a> {
+    pub requester: &'a VolumeRequester<'a>,
+    pub node: u32,
+    pub version: u32,
+}
+
+impl PostgresParameterCheck<'_> {
+    /// The parameters in the job's parameter `field`, without those of Exasol. Any other one that
+    /// PostgreSQL refuses declines the job.
+    pub(super) async fn accepted(
+        &self,
+        field: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<BTreeMap<String, String>, JobError> {
+        let PostgresParameterCheck { requester, node, version } = *self;
+        let given = given_parameters(requester.run.params(), field)?;
+        let values = given.iter().map(|(name, given)| (name.clone(), given.value.clone()));
+        let mut parameters = BTreeMap::from_iter(values);
+        if parameters.is_empty() {
+            return Ok(parameters);
+        }
+        let check = VolumeOperation::CheckParameters { version, parameters: parameters.clone() };
+        for (name, error) in requester.query::<BTreeMap<String, String>>(node, check).await? {
+            let had_dash = given.get(&name).is_some_and(|given| given.had_dash);
+            if !had_dash || !error.starts_with("unrecognized configuration parameter") {
+                let why = format!("`{field}`: {error}; correct {name}, or leave it out");
+                return Err(requester.decline(node, why));
+            }
+            parameters.remove(&name);
+            warnings.push(format!("-{name} is ignored: PostgreSQL has no such parameter"));
+        }
+        Ok(parameters)
+    }
+}

@@ -1,0 +1,141 @@
+//! Restarts all instances of a database, one at a time, and takes back parameters with which an
+//! instance does not start.
+
+use super::{database_lookup, db_set};
+use crate::JobError;
+use crate::database_handle::{DatabaseHandle, ensure_running_is, takes_writes};
+use crate::database_switchover::{InstanceRestart, InstanceRestartResult};
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::DatabaseConfig;
+use tiebeam_databases::database_health::DatabaseHealth;
+
+/// The database's configuration with the parameter values that its primary runs with.
+pub(super) fn config_in_force(health: &DatabaseHealth) -> DatabaseConfig {
+    let mut config = health.database.config.clone();
+    if let Some((primary, _)) = health.primary() {
+        config.parameters.extend(health.pending_restart(primary));
+    }
+    config
+}
+
+/// Waits until each running instance has loaded the newest configuration.
+pub(super) async fn wait_until_loaded(
+    database: &DatabaseHandle<'_>,
+) -> Result<DatabaseHealth, JobError> {
+    let has_loaded = |health: &DatabaseHealth, node: u32| {
+        let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
+        loaded.is_some_and(|loaded| loaded.revision >= health.database.revision)
+            || !matches!(health.role(node), InstanceRole::Primary | InstanceRole::Standby)
+    };
+    let have_all_loaded =
+        |health: &DatabaseHealth| Ok(health.instances.keys().all(|node| has_loaded(health, *node)));
+    database.wait_until("loaded its parameters", have_all_loaded).await
+}
+
+/// Whether the instance can be expected to stream soon, if it does not yet.
+fn is_joining(health: &DatabaseHealth, node: u32) -> bool {
+    matches!(health.role(node), InstanceRole::Starting | InstanceRole::Standby)
+        && health.status(node).is_some_and(|status| status.error.is_none())
+}
+
+pub(super) struct RollingRestart<'a> {
+    pub database: &'a DatabaseHandle<'a>,
+    /// The memory and the parameters to go back to if an instance does not start.
+    pub fallback: &'a DatabaseConfig,
+}
+
+impl RollingRestart<'_> {
+    /// Restarts the standbys, and then switches over. Returns the health afterwards.
+    pub(super) async fn run(&self) -> Result<DatabaseHealth, JobError> {
+        let database = self.database;
+        let (primary, standbys) = self.streaming_standbys("standbys", |_, _| true).await?;
+        for node in &standbys {
+            self.restart("restart", *node, true).await?;
+        }
+        // After a switchover the new values are in force, and are not taken back.
+        self.restart("restart", primary, standbys.is_empty()).await?;
+        // A standby can take a lower limit only after its primary has.
+        let is_pending = |health: &DatabaseHealth, node| !health.pending_restart(node).is_empty();
+        let (_, pending) = self.streaming_standbys("pending", is_pending).await?;
+        for node in pending {
+            self.restart("second restart", node, false).await?;
+        }
+        let health = wait_until_loaded(database).await?;
+        let is_left_out = |node: &u32| *node != primary && !standbys.contains(node);
+        let left_out = Vec::from_iter(health.instances.keys().copied().filter(is_left_out));
+        if !left_out.is_empty() {
+            let nodes = health.describe_instances(&database.run.state(), &left_out);
+            database.run.warn(format!("not all instances were restarted: {nodes}"));
+        }
+        Ok(health)
+    }
+
+    /// The primary, and those of its streaming standbys that are `wanted`. They are memoized.
+    async fn streaming_standbys(
+        &self,
+        key: &str,
+        wanted: impl Fn(&DatabaseHealth, u32) -> bool,
+    ) -> Result<(u32, Vec<u32>), JobError> {
+        let choose = async {
+            // A standby needs a moment to follow a new primary.
+            let is_following = |health: &DatabaseHealth, node: &u32| {
+                health.has_caught_up(*node) || !is_joining(health, *node)
+            };
+            let have_followed = |health: &DatabaseHealth| {
+                ensure_running_is(health, true)?;
+                Ok(health.database.config.active.iter().all(|node| is_following(health, node)))
+            };
+            self.database.wait_until("got its standbys", have_followed).await?;
+            let health = wait_until_loaded(self.database).await?;
+            let primary = database_lookup::writable_primary(self.database, &health)?;
+            let mut standbys = health.switchover_candidates();
+            standbys.retain(|node| wanted(&health, *node));
+            Ok((primary, standbys))
+        };
+        self.database.run.memoize_across_reruns(key, choose).await
+    }
+
+    async fn restart(&self, verb: &str, node: u32, may_take_back: bool) -> Result<(), JobError> {
+        let database = self.database;
+        let run = database.run;
+        let plan = async {
+            let health = database.wait_until("got a primary", takes_writes).await?;
+            let is_primary = health.primary().is_some_and(|(primary, _)| primary == node);
+            let successor = health.switchover_candidates().first().copied();
+            Ok(InstanceRestart::new(&health, node, successor.filter(|_| is_primary)))
+        };
+        let restart = run.memoize_across_reruns(&format!("{verb} n{node}"), plan).await?;
+        let key = format!("result of {verb} n{node}");
+        let result = run.memoize_across_reruns(&key, restart.run(database)).await?;
+        let InstanceRestartResult::StartFailed(error) = result else { return Ok(()) };
+        let failure = format!("{} does not start: {error}", database.node_name(node));
+        if may_take_back && self.take_back(node).await? {
+            return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
+        }
+        Err(JobError::Failed(failure))
+    }
+
+    /// Restores the fallback, and waits for the instance. Returns false if nothing differed.
+    async fn take_back(&self, node: u32) -> Result<bool, JobError> {
+        let database = self.database;
+        let current = async { Ok(database.health().await?.database.config) };
+        let current: DatabaseConfig = database.run.memoize_across_reruns("failed", current).await?;
+        let restored = DatabaseConfig {
+            memory: self.fallback.memory.clone(),
+            parameters: self.fallback.parameters.clone(),
+            ..current.clone()
+        };
+        if restored == current {
+            return Ok(false);
+        }
+        db_set::write_change(database, "take-back", &current, &restored).await?;
+        let is_back = |health: &DatabaseHealth| {
+            let is_current = |revision| revision >= health.database.revision;
+            let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
+            let is_up = health.is_streaming(node) || health.role(node) == InstanceRole::Primary;
+            Ok(has_tried && (!health.is_usable(node) || is_up && takes_writes(health)?))
+        };
+        database.wait_until("started with its old values", is_back).await?;
+        Ok(true)
+    }
+}

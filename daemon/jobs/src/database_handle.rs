@@ -1,0 +1,113 @@
+//! A job's access to one database: its health, its failover steps, and waits for its instances.
+//! The jobs on nodes and devices use it too, so it is outside the group `database`.
+
+use crate::{JobError, Run};
+use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseStepProposal};
+use tiebeam_databases::database_config::ResolvedDatabase;
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+
+const TIMEOUT_DEFAULT_S: u64 = 600;
+const POLL_INTERVAL_MS: u64 = 50;
+
+pub(crate) struct DatabaseHandle<'a> {
+    pub run: &'a Run,
+    pub name: String,
+    pub id: String,
+    /// The timeout of each wait.
+    timeout_s: u64,
+}
+
+impl<'a> DatabaseHandle<'a> {
+    pub(crate) fn new(run: &'a Run, database: &ResolvedDatabase) -> DatabaseHandle<'a> {
+        let name = database.name.clone();
+        DatabaseHandle { run, name, id: database.config.id.clone(), timeout_s: TIMEOUT_DEFAULT_S }
+    }
+
+    /// Takes the timeout from the job's parameter `timeout`. 0 means the default.
+    pub(crate) fn with_timeout_param(self) -> DatabaseHandle<'a> {
+        let given_s = self.run.int_param("timeout").map(i64::unsigned_abs);
+        let timeout_s = given_s.filter(|seconds| *seconds > 0).unwrap_or(self.timeout_s);
+        DatabaseHandle { timeout_s, ..self }
+    }
+
+    /// The newest configuration and status.
+    pub(crate) async fn health(&self) -> Result<DatabaseHealth, JobError> {
+        let health = self.run.world().databases().health(self.name.clone()).await;
+        let health = health.filter(|health| health.database.config.id == self.id);
+        health.ok_or_else(|| JobError::Conflict(format!("{} was deleted meanwhile", self.name)))
+    }
+
+    pub(crate) fn node_name(&self, node: u32) -> String {
+        self.run.state().node_name(node)
+    }
+
+    /// Proposes a step that was decided in `epoch`. The caller checks in State whether it was
+    /// applied.
+    pub(crate) async fn propose_step(
+        &self,
+        epoch: u32,
+        step: DatabaseFailoverStep,
+    ) -> Result<(), JobError> {
+        let name = self.name.clone();
+        let proposal = DatabaseStepProposal { name, id: self.id.clone(), epoch, step };
+        self.run.world().databases().propose_step(proposal).await
+    }
+
+    /// The database's problems, or else the role of each instance.
+    pub(crate) fn describe(&self, health: &DatabaseHealth) -> String {
+        let state = self.run.world().latest_state();
+        let problems = health.problems(&state);
+        if problems.is_empty() {
+            let nodes = Vec::from_iter(health.instances.keys().copied());
+            return health.describe_instances(&state, &nodes);
+        }
+        problems.join(". ")
+    }
+
+    /// Polls until `is_done` holds. `goal` completes the sentence "NAME has not …" of a timeout.
+    pub(crate) async fn wait_until(
+        &self,
+        goal: &str,
+        is_done: impl Fn(&DatabaseHealth) -> Result<bool, JobError>,
+    ) -> Result<DatabaseHealth, JobError> {
+        let clock = self.run.clock();
+        let deadline_us = clock.cluster_time_us() + self.timeout_s * 1_000_000;
+        let mut reported = String::new();
+        loop {
+            let health = self.health().await?;
+            if is_done(&health)? {
+                return Ok(health);
+            }
+            self.run.ensure_not_stopped()?;
+            let description = self.describe(&health);
+            if clock.cluster_time_us() >= deadline_us {
+                return Err(JobError::Timeout(format!(
+                    "{} has not {goal} within {} s, and the change stays: {description}",
+                    self.name, self.timeout_s
+                )));
+            }
+            if description != reported {
+                self.run.report_progress(0, 1, &description);
+                reported = description;
+            }
+            clock.sleep(POLL_INTERVAL_MS).await;
+        }
+    }
+}
+
+/// Fails a wait whose change was taken back by another job.
+pub(crate) fn ensure_running_is(health: &DatabaseHealth, running: bool) -> Result<(), JobError> {
+    if health.database.config.running == running {
+        return Ok(());
+    }
+    let verb = if running { "stopped" } else { "started" };
+    Err(JobError::Conflict(format!("another job has {verb} {}", health.database.name)))
+}
+
+/// Whether the database takes writes. Fails if another job has stopped it.
+pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
+    ensure_running_is(health, true)?;
+    // An older status may come from a primary that `db_stop` is about to stop.
+    let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
+    Ok(is_current && health.run_state() == DatabaseRunState::Running)
+}

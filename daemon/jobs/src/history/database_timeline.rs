@@ -1,0 +1,53 @@
+//! Builds the `what_happened` report for a database: its failover events and its jobs.
+
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::reader::RecordQuery;
+use super::what_happened_context::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use tiebeam_proto::timeline::Seen;
+
+const PRIMARY_EVENT: &str = "database_primary";
+
+pub(super) fn is_event_of_database(record: &Seen, database: &str) -> bool {
+    record.event.as_deref().is_some_and(|event| event.starts_with("database_"))
+        && record.reason.as_deref() == Some(database)
+}
+
+/// The internal `db_set` is left out, because its parent job has a row.
+pub(super) fn is_job_on_database(record: &Seen, database: &str) -> bool {
+    record.name != "db_set" && record.parameters.get("db_name").is_some_and(|own| own == database)
+}
+
+/// Whether the caller may run the jobs on databases, and so may see their events.
+pub(super) fn may_see_events(question: &TimelineRequest<'_>) -> bool {
+    crate::find_job("db_info").is_some_and(|job| {
+        let rights = crate::declared_rights(&job.declaration, question.run.params());
+        question.state.authorize(question.run.caller(), &rights).is_ok()
+    })
+}
+
+pub(super) fn build_database_timeline(
+    question: &TimelineRequest<'_>,
+    database: &str,
+    has_live_jobs: bool,
+) -> Result<TimelineReport, JobError> {
+    let listing = |record: &Seen| {
+        TimelineRowInclusion::counted_if(
+            is_event_of_database(record, database) || is_job_on_database(record, database),
+        )
+    };
+    let mut answer =
+        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
+            .answer;
+    let events = &[PRIMARY_EVENT];
+    let query = RecordQuery { until: question.until, events, ..RecordQuery::default() };
+    let newest = question.newest_records(query, 1, |seen| is_event_of_database(seen, database))?;
+    let describe = |(_, event): &(u64, Seen)| {
+        let text = event.text.as_deref().unwrap_or_default();
+        let (_, cause) = text.split_once(": ").unwrap_or_default();
+        format!("{database} last got a primary at {}: {cause}.", event.at())
+    };
+    answer.sentences = newest.iter().map(describe).collect();
+    answer.sentences.push(answer.summary_sentence(has_live_jobs));
+    Ok(answer)
+}

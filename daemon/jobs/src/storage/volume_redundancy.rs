@@ -1,0 +1,74 @@
+//! The jobs that change a data volume's redundancy, and so whether commits wait for a standby.
+
+use super::data_volume::{FIELDS, SINGLE_VOLUME, VID, VNAME};
+use crate::error::check_param_range;
+use crate::{Job, JobError, Run, data_volumes};
+use serde_json::{Value, json};
+use tiebeam_core::config_path::path;
+use tiebeam_core::database_failover::SECTION;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::database_config::{self, INSTANCES_MAX, VOLUMES_SECTION};
+
+const CHANGE: JobDeclaration = JobDeclaration {
+    params: &[VNAME, VID, Param::mandatory("delta", ParamType::Int, "the size of the change")],
+    groups: &["root", "exaadm", "exastoradm"],
+    examples: &[r#"{"vname": "pg", "delta": 1}"#],
+    kind: JobDeclaration::MODIFY.kind,
+    locks: |_, _| vec![JobPathLock::write(VOLUMES_SECTION), JobPathLock::read(SECTION)],
+    precheck: |params| check_param_range(params, "delta", 1..=INSTANCES_MAX as i64 - 1),
+    since_level: feature_level::DATABASE_CHANGES,
+    ..SINGLE_VOLUME
+};
+
+pub(crate) static INCREASE: Job = Job {
+    declaration: JobDeclaration {
+        name: "st_volume_increase_redundancy",
+        summary: "Raise the redundancy of a data volume",
+        description: "From 2 on, the commits of the volume's databases wait for a standby. A \
+            database is protected once `db_info` says `failover_ready`.",
+        ..CHANGE
+    },
+    run: |run| Box::pin(change_redundancy(run, 1)),
+};
+
+pub(crate) static DECREASE: Job = Job {
+    declaration: JobDeclaration {
+        name: "st_volume_decrease_redundancy",
+        summary: "Lower the redundancy of a data volume",
+        description: "With 1, commits wait for no standby, and there is no automatic failover. The \
+            job is declined if a `strict` database needs the redundancy.",
+        ..CHANGE
+    },
+    run: |run| Box::pin(change_redundancy(run, -1)),
+};
+
+async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
+    run.last_change_revision(&path(&[SECTION]));
+    run.last_change_revision(&path(&[VOLUMES_SECTION]));
+    let state = run.state();
+    let (name, volume) = data_volumes::find_volume(&state, run.params(), FIELDS)?;
+    let wanted = i64::from(volume.redundancy) + sign * run.int_param("delta").unwrap_or(1);
+    let mut databases = database_config::databases(&state);
+    databases.retain(|_, database| database.config.volume == name);
+    // A database may have grown beyond the volume's own nodes.
+    let counts = databases.values().map(|database| database.config.active.len());
+    let limit = counts.fold(volume.nodes.len(), usize::max).min(INSTANCES_MAX);
+    let is_possible = |wanted: &u32| *wanted >= 1 && (sign < 0 || *wanted as usize <= limit);
+    let Some(redundancy) = u32::try_from(wanted).ok().filter(is_possible) else {
+        return Err(JobError::Declined(format!(
+            "the redundancy of {name} is {}, and must stay from 1 to {limit}: change `delta`",
+            volume.redundancy
+        )));
+    };
+    for (name, database) in &databases {
+        let checked = database.config.check_strict(redundancy);
+        checked.map_err(|why| JobError::Declined(format!("{name}: {why}")))?;
+        if redundancy == 1 {
+            run.warn(format!("{name} has no automatic failover any more"));
+        }
+    }
+    run.set_config(&path(&[VOLUMES_SECTION, &name, "redundancy"]), json!(redundancy))?;
+    Ok(Value::Null)
+}

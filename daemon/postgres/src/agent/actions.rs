@@ -1,0 +1,204 @@
+//! Performs the actions that the agent's rules have chosen, on the server and its directory.
+
+use super::PostgresAgent;
+use crate::control_file::ControlFile;
+use crate::daemon_pipes::AgentDaemonPipes;
+use crate::instance_directory::remove_tree;
+use crate::primary_connection::PrimaryDataCopy;
+use crate::psql_session::{local_psql, sql_literal};
+use crate::server_log::ServerLogOffset;
+use crate::server_process::send_signal;
+use crate::{crash_recovery, server_config, timeline_files};
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_rules::observation::{
+    OldDataDisposal, PostgresAgentAction, ReplicationSettings,
+};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+
+const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl PostgresAgent {
+    pub(super) fn perform(
+        &mut self,
+        action: &PostgresAgentAction,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        match action {
+            PostgresAgentAction::InstallSeed => {
+                let seed = self.directory.seed(&input.spec.failover.seed);
+                self.directory.set_data_aside()?;
+                self.directory.rename(&seed, &self.directory.data)
+            }
+            PostgresAgentAction::Start(settings) => self.start_server(settings, input, pipes),
+            PostgresAgentAction::StopFast => {
+                self.checkpoint_before_stop(input, pipes);
+                self.stop_server(true, pipes)
+            }
+            PostgresAgentAction::StopImmediately => self.stop_server(false, pipes),
+            PostgresAgentAction::Configure(settings) => self.configure(input, settings.clone()),
+            PostgresAgentAction::StopWalReceiver => {
+                let pid = self.session.as_ref().and_then(|session| session.wal_receiver);
+                pid.into_iter().for_each(|pid| send_signal(pid, nix::sys::signal::SIGTERM));
+                Ok(())
+            }
+            PostgresAgentAction::RemoveTimelinesAbove(timeline) => {
+                self.stop_server(true, pipes)?;
+                timeline_files::remove_timelines_above(&self.directory.data, *timeline)
+            }
+            PostgresAgentAction::Promote { from, epoch } => {
+                timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
+                self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
+            }
+            PostgresAgentAction::RestartWithLowerLimits => {
+                self.stop_server(true, pipes)?;
+                self.server.start_as_primary(&self.directory, &self.programs)
+            }
+            PostgresAgentAction::SetSuperuserPassword => {
+                let password = sql_literal(&input.superuser_password);
+                self.execute(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD {password}"))?;
+                self.rules.metadata.has_superuser_password = true;
+                Ok(())
+            }
+            PostgresAgentAction::Checkpoint { generation } => {
+                self.copy_partial_segments_once();
+                self.start_checkpoint(*generation, input)
+            }
+            PostgresAgentAction::Rewind => {
+                let result = self.data_copy(input).rewind(pipes);
+                match &result {
+                    Ok(()) => self.rules.note_copy_finished(&input.spec),
+                    Err(failure) if failure.left_data_intact() => {
+                        self.rules.note_rewind_not_begun()
+                    }
+                    Err(_) => {}
+                }
+                self.save_metadata().and(result.map_err(|failure| failure.message))
+            }
+            PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
+        }
+    }
+
+    fn start_server(
+        &mut self,
+        settings: &ReplicationSettings,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        self.stop_server(false, pipes)?;
+        server_config::write_access_files(&self.directory, &self.system_user)?;
+        self.configure(input, settings.clone())?;
+        self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
+        let mut control = ControlFile::read(&self.directory.data, &self.programs)?;
+        // Data that was found stale must not add WAL to a timeline that has gone on.
+        let is_stale = self.rules.metadata.raft_id == 0;
+        if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
+            crash_recovery::run(&self.directory, &self.programs, pipes);
+            control = ControlFile::read(&self.directory.data, &self.programs)?;
+        }
+        self.server.start_as_standby(&self.directory, &self.programs, input, &control)
+    }
+
+    fn copy_partial_segments_once(&mut self) {
+        if self.segment_copy.is_none() {
+            // The copy takes a moment, and the database need not wait for it.
+            let data = self.directory.data.clone();
+            self.segment_copy = Some(std::thread::spawn(move || {
+                timeline_files::copy_partial_segments(&data);
+            }));
+        }
+    }
+
+    fn data_copy<'a>(&'a self, input: &'a PostgresAgentInput) -> PrimaryDataCopy<'a> {
+        PrimaryDataCopy { directory: &self.directory, programs: &self.programs, input }
+    }
+
+    fn execute(&mut self, statement: &str) -> Result<(), String> {
+        let mut session = self.session.take().ok_or("the agent has no session")?;
+        session.execute(statement)?;
+        self.session = Some(session);
+        Ok(())
+    }
+
+    pub(super) fn configure(
+        &mut self,
+        input: &PostgresAgentInput,
+        settings: ReplicationSettings,
+    ) -> Result<(), String> {
+        if server_config::write_config(&self.directory, input, &settings)? {
+            self.server.reload();
+        }
+        self.settings = settings;
+        self.written_revision = Some(input.spec.revision);
+        Ok(())
+    }
+
+    fn start_checkpoint(
+        &mut self,
+        generation: u64,
+        input: &PostgresAgentInput,
+    ) -> Result<(), String> {
+        self.cancel_checkpoint();
+        let mut command = local_psql(&self.programs, &self.directory.sockets, input.port);
+        let psql = command.args(["--command", "CHECKPOINT"]).spawn();
+        self.checkpoint =
+            Some((generation, Some(psql.map_err(crate::cannot("run", "psql".as_ref()))?)));
+        Ok(())
+    }
+
+    /// Shortens the shutdown, and makes a standby record its final position for `pg_rewind`.
+    fn checkpoint_before_stop(&mut self, input: &PostgresAgentInput, pipes: &mut AgentDaemonPipes) {
+        if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
+            return;
+        }
+        let deadline = Instant::now() + STOP_CHECKPOINT_TIMEOUT;
+        while self.checkpoint_progress().is_some_and(|checkpoint| !checkpoint.is_done)
+            && Instant::now() < deadline
+            && !pipes.input.spec.stop_immediately
+        {
+            pipes.pause();
+        }
+    }
+
+    fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
+        self.close_sessions();
+        let stopped = self.server.stop(is_fast, &mut || pipes.pause());
+        let _ = self.segment_copy.take().map(std::thread::JoinHandle::join);
+        stopped
+    }
+
+    fn rebuild(
+        &mut self,
+        disposal: OldDataDisposal,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        self.stop_server(false, pipes)?;
+        let copy = self.data_copy(input).base_backup(pipes);
+        let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
+            && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
+        let copy = copy.map_err(|failure| failure.message);
+        if copy.is_err() && !needs_room {
+            return copy.map(drop);
+        }
+        self.rules.metadata.is_incomplete = true;
+        self.save_metadata()?;
+        if disposal == OldDataDisposal::SetAside {
+            self.directory.set_data_aside()?;
+        }
+        let old = self.directory.root.join("data.old");
+        remove_tree(&old)?;
+        if self.directory.data.exists() {
+            self.directory.rename(&self.directory.data, &old)?;
+        }
+        let installed = copy.and_then(|copy| self.directory.rename(&copy, &self.directory.data));
+        if installed.is_ok() {
+            self.rules.note_copy_finished(&input.spec);
+            self.save_metadata()?;
+        }
+        // Removing a large directory takes long, and the instance need not wait for it.
+        std::thread::spawn(move || remove_tree(&old));
+        installed
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads an instance's control file: the state in which its server ended, and the limits that a
+//! standby must start with.
+
+use crate::programs::{PostgresPrograms, run_to_end};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Limits that a standby needs at least as high as its control file has them: the parameter, its
+/// label in `pg_controldata`, and its default.
+pub(crate) const LIMITS: [(&str, &str, &str); 4] = [
+    ("max_connections", "max_connections setting:", "100"),
+    ("max_worker_processes", "max_worker_processes setting:", "8"),
+    ("max_prepared_transactions", "max_prepared_xacts setting:", "0"),
+    ("max_locks_per_transaction", "max_locks_per_xact setting:", "64"),
+];
+
+/// The output of `pg_controldata`.
+pub(crate) struct ControlFile(String);
+
+/// Whether `value` is above the configured value of a limit.
+fn exceeds(value: &str, name: &str, default: &str, parameters: &BTreeMap<String, String>) -> bool {
+    let configured = parameters.get(name).map_or(default, String::as_str);
+    matches!([value, configured].map(str::parse::<u64>), [Ok(own), Ok(limit)] if own > limit)
+}
+
+impl ControlFile {
+    pub(crate) fn read(data: &Path, programs: &PostgresPrograms) -> Result<ControlFile, String> {
+        run_to_end(programs.command("pg_controldata").arg(data), "").map(ControlFile)
+    }
+
+    fn field(&self, label: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(label)).map(str::trim)
+    }
+
+    /// The server's state, such as `shut down` or `in production`.
+    pub(crate) fn state(&self) -> &str {
+        self.field("Database cluster state:").unwrap_or_default()
+    }
+
+    /// Options for the limits that are higher in this file than in `parameters`.
+    pub(crate) fn raised_limits(&self, parameters: &BTreeMap<String, String>) -> Vec<String> {
+        let option = |(name, label, default)| {
+            let stored = self.field(label)?;
+            exceeds(stored, name, default, parameters).then(|| format!("--{name}={stored}"))
+        };
+        LIMITS.into_iter().filter_map(option).collect()
+    }
+}
+
+/// Whether the server's last start had an option of [`ControlFile::raised_limits`] that is still
+/// above `parameters`.
+pub(crate) fn has_raised_limits(data: &Path, parameters: &BTreeMap<String, String>) -> bool {
+    let options = std::fs::read_to_string(data.join("postmaster.opts")).unwrap_or_default();
+    LIMITS.into_iter().any(|(name, _, default)| {
+        let prefix = format!("--{name}=");
+        let value = options.split('"').find_map(|option| option.strip_prefix(&prefix));
+        value.is_some_and(|value| exceeds(value, name, default, parameters))
+    })
+}

@@ -1,0 +1,74 @@
+//! Lets PostgreSQL check parameters before any instance gets them. No server is started.
+
+use crate::instance_directory::remove_tree;
+use crate::programs::{PostgresPrograms, run_to_end};
+use crate::{cannot, server_config};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use tiebeam_databases::size_units::format_size;
+
+/// PostgreSQL's error for each parameter that it refuses.
+pub(crate) fn refused_parameters(
+    programs: &PostgresPrograms,
+    parameters: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let check = |(name, value): (&String, &String)| {
+        let mut command = programs.command("postgres");
+        command.args(["-C", "port", "-D", "/", "--config-file=/dev/null"]);
+        command.args(["-c", &format!("{name}={value}")]);
+        Some((name.clone(), run_to_end(&mut command, "").err()?))
+    };
+    parameters.iter().filter_map(check).collect()
+}
+
+/// The reason why the instance in the directory `instance` could not start with these parameters,
+/// such as two limits that contradict each other. An instance without data gives no reason.
+pub(crate) fn start_error(
+    programs: &PostgresPrograms,
+    instance: &Path,
+    parameters: &BTreeMap<String, String>,
+) -> Result<Option<String>, String> {
+    let data = instance.join("data");
+    if !data.join("global/pg_control").exists() {
+        return Ok(None);
+    }
+    // PostgreSQL makes these checks only in a data directory that no server uses.
+    let scratch = instance.join(format!("check-{}", std::process::id()));
+    let error = fill_scratch_directory(&data, &scratch, parameters)
+        .map(|()| shared_memory_error(programs, &scratch));
+    remove_tree(&scratch)?;
+    error.map_err(cannot("create", &scratch))
+}
+
+fn fill_scratch_directory(
+    data: &Path,
+    scratch: &Path,
+    parameters: &BTreeMap<String, String>,
+) -> std::io::Result<()> {
+    fs::create_dir_all(scratch.join("global"))?;
+    for name in ["PG_VERSION", "global/pg_control"] {
+        fs::copy(data.join(name), scratch.join(name))?;
+    }
+    let pairs = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    fs::write(scratch.join("postgresql.conf"), server_config::render_parameters(pairs))
+}
+
+fn shared_memory_error(programs: &PostgresPrograms, scratch: &Path) -> Option<String> {
+    let mut command = programs.command("postgres");
+    command.args(["-C", "shared_memory_size", "-D"]).arg(scratch);
+    let needed_bytes = match run_to_end(&mut command, "") {
+        Ok(mebibytes) => mebibytes.trim().parse::<u64>().ok()? << 20,
+        Err(error) => return Some(error),
+    };
+    (needed_bytes > memory_bytes()).then(|| {
+        let [needed, present] = [needed_bytes, memory_bytes()].map(format_size);
+        format!("PostgreSQL would need {needed} of shared memory, and the node has {present}")
+    })
+}
+
+/// The machine's physical memory.
+pub(crate) fn memory_bytes() -> u64 {
+    let system = rustix::system::sysinfo();
+    system.totalram.saturating_mul(system.mem_unit.into())
+}

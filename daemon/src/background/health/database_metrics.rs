@@ -1,0 +1,71 @@
+//! The metrics of databases. Each node reports its own instances, and the master each database as a
+//! whole.
+
+use crate::engine::Engine;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::{self, ResolvedDatabase};
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+
+/// A gauge's name and help text, and its value if it is known.
+type GaugeSample = (&'static str, &'static str, Option<u64>);
+type GaugesByDatabase = Family<[(&'static str, String); 1], Gauge>;
+
+pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry) {
+    let state = engine.applied.state();
+    let mut families: BTreeMap<(&str, &str), GaugesByDatabase> = BTreeMap::new();
+    for (name, database) in database_config::databases(&state) {
+        let mut samples = Vec::new();
+        if database.instance_nodes().contains(&engine.identity.node_id) {
+            samples.extend(instance_samples(engine, &database));
+        }
+        if engine.is_master() {
+            samples.extend(database_samples(&engine.database_health(&state, database)));
+        }
+        let label = [("database", name)];
+        for (metric, help, value) in samples {
+            let Some(value) = value else { continue };
+            let family = families.entry((metric, help)).or_default();
+            family.get_or_create(&label).set(i64::try_from(value).unwrap_or(i64::MAX));
+        }
+    }
+    for ((metric, help), family) in families {
+        registry.register(format!("database_{metric}"), help, family);
+    }
+}
+
+fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSample; 6] {
+    let status = engine.database_statuses.fresh_local(&database.config.id).unwrap_or_default();
+    let is_up = matches!(status.role, InstanceRole::Primary | InstanceRole::Standby);
+    let is_primary = engine.is_writable_primary(database);
+    let lag_bytes = status.replay_lag_bytes.filter(|_| is_up).or(is_primary.then_some(0));
+    [
+        ("up", "Whether this node's instance is the primary, or streams", Some(is_up.into())),
+        ("primary", "Whether this node's instance takes writes", Some(is_primary.into())),
+        ("timeline", "Timeline of this node's instance", status.timeline.map(u64::from)),
+        ("lag_bytes", "WAL of the primary that this instance has not replayed", lag_bytes),
+        (
+            "free_bytes",
+            "Free bytes on the instance's disk",
+            status.disk_bytes.map(|[free, _]| free),
+        ),
+        ("disk_bytes", "Size of the instance's disk", status.disk_bytes.map(|[_, total]| total)),
+    ]
+}
+
+fn database_samples(health: &DatabaseHealth) -> [GaugeSample; 4] {
+    let config = &health.database.config;
+    let has_standbys = config.active.len() + config.vacancies > 1;
+    let wants_failover = config.running && has_standbys && health.database.is_synchronous();
+    let is_writable = health.run_state() == DatabaseRunState::Running;
+    [
+        ("wanted", "Whether the database should run", config.running),
+        ("writable", "Whether the database takes writes", is_writable),
+        ("failover_wanted", "Whether it is set up for automatic failover", wants_failover),
+        ("failover_ready", "Whether it would survive its primary", health.is_failover_ready()),
+    ]
+    .map(|(metric, help, holds)| (metric, help, Some(holds.into())))
+}

@@ -1,0 +1,31 @@
+"""The pages of databases, with real PostgreSQL."""
+
+import contextlib
+
+from playwright.sync_api import expect
+
+from lab.browser import Profile, button, findings, row, shown_job, visit
+from lab.databases import open_site
+
+
+def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_modules, tmp_path):
+    with open_site(tmp_path) as site, contextlib.closing(Profile(browser)) as profile:
+        site.create("billing", nodes=site.nodes[1:])
+        database = site.create(params="work_mem=8MB")
+        database.exec("db_configure", params_add="max_connections=200").check()
+        page = profile.open(site.nodes[2], "databases")
+        expect(row(page, "shop")).to_contain_text("2 of 2")
+        site.kill_node(site.nodes[0])
+        expect(page.locator("tbody tr").first).to_contain_text("n11 is offline: a standby is")
+        assert not findings(page, "databases", node_modules)
+        new = database.primary(other_than=site.nodes[0])
+        button(page, "shop").click()
+        expect(row(page, "max_connections")).to_contain_text("after a restart")
+        expect(page.locator("main")).to_contain_text(f"{new.name} takes writes after")
+        assert not findings(page, "database", node_modules)
+        button(page, "Make primary").click()
+        button(page, "Start").click()
+        shown_job(page, "ok")
+        assert database.primary() is not new
+        visit(page, "databases/nothing")
+        expect(page.get_by_role("alert")).to_contain_text("there are billing, shop")
