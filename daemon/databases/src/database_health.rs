@@ -1,6 +1,7 @@
 //! Evaluates the statuses of a database's instances: its state, and which standbys can take over.
 
 use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
+use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_config::ResolvedDatabase;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -108,6 +109,15 @@ impl DatabaseHealth {
             return DatabaseRunState::Running;
         }
         DatabaseRunState::Startup
+    }
+
+    /// Whether the primary would take writes if its disk had room.
+    pub fn is_read_only(&self) -> bool {
+        let is_full = |status: &InstanceStatus| {
+            status.disk_bytes.is_some_and(|[free, _]| free < FREE_BYTES_MIN)
+        };
+        self.database.failover.as_ref().is_some_and(|state| state.writable)
+            && self.primary().is_some_and(|(_, status)| is_full(status))
     }
 
     /// Whether the database takes writes and would survive the loss of its primary.

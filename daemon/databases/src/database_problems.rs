@@ -156,7 +156,7 @@ fn instance_problems(status: &InstanceStatus) -> Vec<String> {
     }
     for directory in &status.set_aside {
         problems.push(format!(
-            "data of another history is kept for 7 days in {}; save what you need, then remove it",
+            "replaced data is kept for 7 days in {}; save what you need, then remove it",
             directory.display()
         ));
     }

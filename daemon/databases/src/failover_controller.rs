@@ -4,7 +4,7 @@
 
 use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
 use crate::database_config::ResolvedDatabase;
-use crate::database_health::DatabaseHealth;
+use crate::database_health::{DatabaseHealth, DatabaseRunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports,
@@ -75,8 +75,9 @@ impl DatabaseFailoverController {
     /// this after [`Self::next_step`], which keeps the timers.
     pub fn node_to_replace(&self, health: &DatabaseHealth, now_ms: u64) -> Option<u32> {
         let config = &health.database.config;
-        // Only a running primary proves that the offline node's data is not needed.
-        let (_, primary) = health.primary().filter(|_| !health.database.is_held())?;
+        // Only a primary that takes writes proves that the offline node's data is not needed.
+        let is_running = health.run_state() == DatabaseRunState::Running;
+        let (_, primary) = health.primary().filter(|_| is_running && !health.database.is_held())?;
         config.reserve.iter().find(|node| health.is_usable(**node))?;
         let is_due = |node: &u32| {
             let offline_ms = self.offline_since_ms.get(node).map(|since_ms| now_ms - since_ms);

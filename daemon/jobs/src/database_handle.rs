@@ -23,11 +23,15 @@ impl<'a> DatabaseHandle<'a> {
         DatabaseHandle { run, name, id: database.config.id.clone(), timeout_s: TIMEOUT_DEFAULT_S }
     }
 
+    pub(crate) fn with_timeout_s(self, timeout_s: u64) -> DatabaseHandle<'a> {
+        DatabaseHandle { timeout_s, ..self }
+    }
+
     /// Takes the timeout from the job's parameter `timeout`. 0 means the default.
     pub(crate) fn with_timeout_param(self) -> DatabaseHandle<'a> {
         let given_s = self.run.int_param("timeout").map(i64::unsigned_abs);
         let timeout_s = given_s.filter(|seconds| *seconds > 0).unwrap_or(self.timeout_s);
-        DatabaseHandle { timeout_s, ..self }
+        self.with_timeout_s(timeout_s)
     }
 
     /// The newest configuration and status.
@@ -82,7 +86,7 @@ impl<'a> DatabaseHandle<'a> {
             let description = self.describe(&health);
             if clock.cluster_time_us() >= deadline_us {
                 return Err(JobError::Timeout(format!(
-                    "{} has not {goal} within {} s, and the change stays: {description}",
+                    "{} has not {goal} within {} s, and no change is taken back: {description}",
                     self.name, self.timeout_s
                 )));
             }
@@ -110,4 +114,17 @@ pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
     // An older status may come from a primary that `db_stop` is about to stop.
     let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
     Ok(is_current && health.run_state() == DatabaseRunState::Running)
+}
+
+/// Like [`takes_writes`], but a primary that is read-only for lack of disk space counts too.
+pub(crate) fn has_settled_primary(health: &DatabaseHealth) -> Result<bool, JobError> {
+    Ok(takes_writes(health)? || health.is_read_only())
+}
+
+/// Turns `Declined` into `Failed`, because `Declined` tells callers that nothing was done.
+pub(crate) fn after_a_change(error: JobError) -> JobError {
+    match error {
+        JobError::Declined(why) => JobError::Failed(why),
+        other => other,
+    }
 }

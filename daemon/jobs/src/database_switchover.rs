@@ -3,16 +3,17 @@
 //! A switchover is a restart of the primary. The primary shuts down cleanly, so its standbys have
 //! all of its WAL, and the preferred one wins the election that follows.
 
-use crate::database_handle::{DatabaseHandle, ensure_running_is, takes_writes};
+use crate::database_handle::{DatabaseHandle, ensure_running_is, has_settled_primary};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::feature_level;
 use tiebeam_databases::agent_protocol::InstanceRole;
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
-/// A node's outage waits this long for a standby, which may just have been restarted itself.
-const STANDBY_WAIT_S: u64 = 30;
+/// A job waits this long for a standby or an election, and with `force` for a switchover.
+const BRIEF_WAIT_S: u64 = 30;
 const STANDBY_POLL_MS: u64 = 250;
 
 /// The request to restart one instance. Apply takes it once, however often it is proposed.
@@ -28,11 +29,13 @@ pub(crate) struct InstanceRestart {
 
 /// The end of an [`InstanceRestart`].
 #[derive(Serialize, Deserialize)]
-pub(crate) enum InstanceRestartResult {
-    /// The database takes writes on this node.
-    Done { primary: u32 },
-    /// The instance does not start, with this error.
-    StartFailed(String),
+pub(crate) struct InstanceRestartResult {
+    /// The winner of the newest election.
+    pub primary: u32,
+    /// Whether the instance runs again. Otherwise it has failed, or its node has gone away.
+    pub is_back: bool,
+    /// PostgreSQL's error, if the instance does not start.
+    pub start_error: Option<String>,
 }
 
 impl InstanceRestart {
@@ -61,10 +64,8 @@ impl InstanceRestart {
         let goal = format!("restarted on {}", database.node_name(node));
         let health = database.wait_until(&goal, |health| self.has_ended(health)).await?;
         let primary = health.database.failover.as_ref().map_or(node, |state| state.last);
-        Ok(match self.start_error(&health) {
-            Some(error) => InstanceRestartResult::StartFailed(error),
-            None => InstanceRestartResult::Done { primary },
-        })
+        let is_back = matches!(health.role(node), InstanceRole::Primary | InstanceRole::Standby);
+        Ok(InstanceRestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
     fn start_error(&self, health: &DatabaseHealth) -> Option<String> {
@@ -77,11 +78,13 @@ impl InstanceRestart {
         let Some(state) = &health.database.failover else { return Ok(false) };
         if state.restart_count(self.node) < self.number {
             let name = &health.database.name;
-            return Err(JobError::Conflict(format!("{name} began an election meanwhile")));
+            return Err(JobError::Conflict(format!(
+                "{name} changed its primary meanwhile: try again"
+            )));
         }
         let has_failed = self.start_error(health).is_some();
-        // Without a standby to take over, the database stays down.
-        if has_failed && self.prefer.is_none() {
+        // Without synchronous standbys, an election cannot end without the old primary.
+        if has_failed && (self.prefer.is_none() || state.quorum.is_empty()) {
             return Ok(true);
         }
         let has_stopped = health.status(self.node).is_some_and(|own| own.restart >= self.number);
@@ -93,26 +96,36 @@ impl InstanceRestart {
         };
         let is_elected = !self.is_primary || state.epoch > self.epoch;
         let is_spare = !health.database.config.active.contains(&self.node);
-        Ok(takes_writes(health)? && is_elected && (is_back || is_spare))
+        Ok(has_settled_primary(health)? && is_elected && (is_back || is_spare))
     }
 
-    /// Runs a switchover. Fails unless the preferred standby wins.
-    pub(crate) async fn switch_over(self, database: &DatabaseHandle<'_>) -> Result<(), JobError> {
-        if let InstanceRestartResult::StartFailed(error) = self.run(database).await? {
-            let old = database.node_name(self.node);
-            database.run.warn(format!("{} does not start again on {old}: {error}", database.name));
+    /// Runs a switchover. Returns the new primary, and fails if the old one stays.
+    async fn switch_over(self, database: &DatabaseHandle<'_>) -> Result<u32, JobError> {
+        let name = &database.name;
+        let old = database.node_name(self.node);
+        let result = self.run(database).await?;
+        let failure =
+            result.start_error.map(|why| format!("{name} does not start on {old}: {why}"));
+        if result.primary == self.node {
+            let stayed = || format!("no standby has taken {name} over from {old}: try again");
+            return Err(JobError::Failed(failure.unwrap_or_else(stayed)));
         }
-        let health = database.health().await?;
-        let winner = health.database.failover.map_or(self.node, |state| state.last);
-        match self.prefer.filter(|preferred| *preferred != winner) {
-            None => Ok(()),
-            Some(preferred) => Err(JobError::Failed(format!(
-                "{} takes writes on {}, because {} did not report all of its WAL: try again",
-                database.name,
-                database.node_name(winner),
-                database.node_name(preferred)
-            ))),
+        failure.into_iter().for_each(|failure| database.run.warn(failure));
+        Ok(result.primary)
+    }
+
+    /// Runs a switchover once in the job. Fails unless the preferred standby wins.
+    pub(crate) async fn switch_to_preferred(
+        self,
+        database: &DatabaseHandle<'_>,
+    ) -> Result<(), JobError> {
+        let switchover = self.switch_over(database);
+        let winner = database.run.memoize_across_reruns("winner", switchover).await?;
+        if self.prefer == Some(winner) {
+            return Ok(());
         }
+        let winner = database.node_name(winner);
+        Err(JobError::Failed(format!("{winner} has won {} instead: try again", database.name)))
     }
 }
 
@@ -120,10 +133,16 @@ impl InstanceRestart {
 fn outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
     let database = &health.database;
     let state = database.failover.as_ref()?;
-    if health.run_state() != DatabaseRunState::Running || !health.instances.contains_key(&node) {
+    if health.run_state() != DatabaseRunState::Running && !health.is_read_only() {
         return None;
     }
-    let standbys = health.switchover_candidates();
+    // A primary without its daemon cannot switch over, but its synchronous standbys can replace it.
+    let is_standby = |node: &u32| health.role(*node) == InstanceRole::Standby;
+    let standbys = match health.primary() {
+        Some(_) => health.switchover_candidates(),
+        None if state.quorum.iter().all(is_standby) => state.quorum.iter().copied().collect(),
+        None => Vec::new(),
+    };
     let name = &database.name;
     if state.last == node && (standbys.is_empty() || state.held) {
         return Some(format!("{node_name} is the primary of {name}, and no standby can take over"));
@@ -145,46 +164,62 @@ pub(crate) struct DatabasesOnNode<'a> {
 
 impl DatabasesOnNode<'_> {
     fn handles(&self) -> Vec<DatabaseHandle<'_>> {
-        let databases = database_config::databases(&self.run.world().latest_state()).into_values();
-        let affected =
-            databases.filter(|one| one.config.running && one.instance_nodes().contains(&self.node));
-        affected.map(|database| DatabaseHandle::new(self.run, &database)).collect()
+        let state = self.run.world().latest_state();
+        // A node of a lower level could not read the step of a switchover.
+        if state.feature_level < feature_level::DATABASE_CHANGES {
+            return Vec::new();
+        }
+        let mut databases = database_config::databases(&state);
+        databases.retain(|_, one| one.config.running && one.instance_nodes().contains(&self.node));
+        databases.values().map(|database| DatabaseHandle::new(self.run, database)).collect()
     }
 
     fn is_primary(&self, health: &DatabaseHealth) -> bool {
         health.primary().is_some_and(|(primary, _)| primary == self.node)
     }
 
+    /// The standbys to switch over to. Empty unless the node is the primary.
+    fn successors(&self, health: &DatabaseHealth) -> Vec<u32> {
+        let is_settled = has_settled_primary(health) == Ok(true) && !health.database.is_held();
+        if self.is_primary(health) && is_settled {
+            return health.switchover_candidates();
+        }
+        Vec::new()
+    }
+
     fn refusal(&self, health: &DatabaseHealth) -> Option<String> {
-        let is_switchable = !health.switchover_candidates().is_empty();
-        if !self.stops_instances && (is_switchable || !self.is_primary(health)) {
+        let stays_primary = self.is_primary(health) && self.successors(health).is_empty();
+        if !self.stops_instances && !stays_primary {
             return None;
         }
         outage_reason(health, self.node, &self.run.state().node_name(self.node))
     }
 
-    /// Waits briefly for a standby that is on its way. Returns the newest health.
+    /// Waits briefly for an election or a standby that is on its way. Returns the newest health.
     async fn check_one(&self, database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
         let clock = self.run.clock();
-        let deadline_us = clock.cluster_time_us() + STANDBY_WAIT_S * 1_000_000;
+        let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
         loop {
             let health = database.health().await?;
-            let Some(why) = self.refusal(&health) else { return Ok(health) };
-            let Some(remedy) = self.remedy else {
-                self.run.warn(why);
-                return Ok(health);
-            };
-            let is_on_its_way = |node: &u32| {
-                health.role(*node) != InstanceRole::Primary
-                    && health.role(*node) != InstanceRole::Offline
+            let refusal = self.refusal(&health);
+            let is_joining = |node: &u32| {
+                !matches!(health.role(*node), InstanceRole::Primary | InstanceRole::Offline)
                     && !health.is_streaming(*node)
             };
-            let may_pass = health.database.config.active.iter().any(is_on_its_way);
-            if !may_pass || clock.cluster_time_us() >= deadline_us {
+            let is_changing = match refusal {
+                Some(_) => health.database.config.active.iter().any(is_joining),
+                None => has_settled_primary(&health) == Ok(false) && health.is_usable(self.node),
+            };
+            if self.remedy.is_some() && is_changing && clock.cluster_time_us() < deadline_us {
+                self.run.ensure_not_stopped()?;
+                clock.sleep(STANDBY_POLL_MS).await;
+                continue;
+            }
+            if let Some((why, remedy)) = refusal.as_ref().zip(self.remedy) {
                 return Err(JobError::Declined(format!("{why}: {remedy}")));
             }
-            self.run.ensure_not_stopped()?;
-            clock.sleep(STANDBY_POLL_MS).await;
+            refusal.into_iter().for_each(|why| self.run.warn(why));
+            return Ok(health);
         }
     }
 
@@ -193,8 +228,7 @@ impl DatabasesOnNode<'_> {
     pub(crate) async fn check(&self) -> Result<Vec<String>, JobError> {
         let mut names = Vec::new();
         for database in self.handles() {
-            let health = self.check_one(&database).await?;
-            if self.is_primary(&health) && !health.switchover_candidates().is_empty() {
+            if !self.successors(&self.check_one(&database).await?).is_empty() {
                 names.push(database.name);
             }
         }
@@ -205,17 +239,22 @@ impl DatabasesOnNode<'_> {
     /// `next` is the last choice, because that node goes down soon, too.
     pub(crate) async fn switch_over(&self, next: &[u32]) -> Result<(), JobError> {
         let names = self.check().await?;
-        for database in self.handles().iter().filter(|one| names.contains(&one.name)) {
+        let is_forced = self.remedy.is_none();
+        for database in self.handles().into_iter().filter(|one| names.contains(&one.name)) {
+            let database = if is_forced { database.with_timeout_s(BRIEF_WAIT_S) } else { database };
             let health = database.health().await?;
-            let candidates = health.switchover_candidates();
-            let target = candidates.into_iter().min_by_key(|node| next.contains(node));
-            if !self.is_primary(&health) || target.is_none() || health.database.is_held() {
+            let target = self.successors(&health).into_iter().min_by_key(|n| next.contains(n));
+            if target.is_none() {
                 continue;
             }
-            let ended = InstanceRestart::new(&health, self.node, target).run(database).await?;
-            if matches!(ended, InstanceRestartResult::Done { primary } if primary == self.node) {
-                let name = &database.name;
-                return Err(JobError::Failed(format!("no standby has taken {name} over")));
+            match InstanceRestart::new(&health, self.node, target).switch_over(&database).await {
+                Err(JobError::Failed(why) | JobError::Conflict(why) | JobError::Timeout(why))
+                    if is_forced =>
+                {
+                    self.run.warn(why);
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(())

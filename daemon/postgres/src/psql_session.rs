@@ -30,8 +30,8 @@ pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout
     -c log_replication_commands=off -c pg_stat_statements.track=none \
     -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
 
-/// PostgreSQL keeps `pending_restart` for a new parameter that has left the file again, so the query
-/// ignores such names.
+/// PostgreSQL keeps `pending_restart` for a new parameter that has left the file again, so the
+/// query ignores such names.
 const PREPARE_POLL: &str = "PREPARE poll AS
     WITH startup AS (
         SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')

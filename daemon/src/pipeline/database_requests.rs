@@ -61,7 +61,7 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> 
 }
 
 /// Proposes a job's step until it is in the log. A repeated step is harmless, because its first
-/// application changes the epoch that it names.
+/// application changes the epoch or the restart number that it names.
 async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result<(), JobError> {
     while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
         if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {

@@ -26,8 +26,10 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 8] = [
+const SHARED_BY_JOBS: [&str; 10] = [
     "data_volumes",
+    "database_handle",
+    "database_switchover",
     "error",
     "job_context",
     "job_definition",

@@ -112,7 +112,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 110] = [
+const JOBS: [(&str, JobAccess); 121] = [
     ("cert_info", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),

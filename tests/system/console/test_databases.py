@@ -20,7 +20,7 @@ def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_module
         assert not findings(page, "databases", node_modules)
         new = database.primary(other_than=site.nodes[0])
         button(page, "shop").click()
-        expect(row(page, "max_connections")).to_contain_text("after a restart")
+        expect(row(page, "max_connections").first).to_contain_text("after a restart")
         expect(page.locator("main")).to_contain_text(f"{new.name} takes writes after")
         assert not findings(page, "database", node_modules)
         button(page, "Make primary").click()

@@ -106,6 +106,15 @@ def test_a_single_instance_restarts_in_place_and_comes_back_from_a_bad_value(sit
     assert "`strict` needs 2 active nodes" in database.refusal("db_configure", strict=True)
 
 
+def test_with_redundancy_1_a_primary_that_does_not_start_fails_its_switchover_at_once(site):
+    database = site.create("lagging", redundancy=1, nodes=site.nodes[:2])
+    database.exec("db_configure", params=unstartable()).check()
+    result = database.exec("db_switchover")
+    assert result.name == "FAILED" and "does not start on n11" in result.description
+    database.exec("db_configure", params_delete="huge_pages").check()
+    assert database.primary() is site.nodes[1]
+
+
 def test_the_password_survives_a_switchover_and_a_reset_and_the_port_changes(site):
     database = site.create("moved", nodes=site.nodes[:2])
     password = "it's a \\ canary"

@@ -7,8 +7,9 @@ from lab.databases import Writers
 
 
 def lists(database):
-    nodes = database.info()["nodes"]
-    return [" ".join(nodes[name]) for name in ("active", "reserve", "suspended")]
+    info = database.info()
+    found = [info["nodes"]["active"], info["nodes"]["reserve"], info["suspended"]]
+    return [" ".join(names) for names in found]
 
 
 def test_nodes_are_added_suspended_resumed_and_removed_under_writers(site):
@@ -37,7 +38,7 @@ def test_nodes_are_added_suspended_resumed_and_removed_under_writers(site):
         database.exec("db_enlarge", num_new_nodes=1).check()
         assert database.instance(first)["role"] == "standby"
         after, [warning] = change("db_suspend_nodes", [13])
-        assert after == ["n12 n11", "", "n13"] and "no reserve" in warning
+        assert after == ["n12 n11", "", "n13"] and "too few healthy reserves" in warning
         assert "a standby is missing while n13 is suspended" in database.info()["info"]
         assert change("db_resume_nodes", [13]) == (["n12 n11 n13", "", ""], [])
     assert not writers.lost() and not database.info()["problems"]
@@ -80,6 +81,7 @@ def test_a_reserve_replaces_a_dead_node_but_never_the_last_primary(make_site):
         )
     assert lists(database) == ["n12 n13", "", "n11"] and not writers.lost()
     history = site.cluster.cli("what-happened", "shop").stdout
+    assert "declined" not in history and history.count("db_suspend_nodes") == 1
     assert "n11 has been offline for longer than volume_move_delay" in history
     time.sleep(2)
     assert lists(manual) == ["n11 n12", "n14", ""]

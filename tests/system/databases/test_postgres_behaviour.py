@@ -203,3 +203,16 @@ def test_no_wal_file_has_two_names_that_postgresql_could_both_reuse(database):
     partial = max(wal.glob("*.partial"))
     wait_for("the segment has its plain name", partial.with_suffix("").exists)
     assert partial.stat().st_nlink == 1
+
+
+def test_a_quiet_database_moves_on_to_a_new_wal_segment_after_each_election(site):
+    database = site.create("quiet")
+
+    def segment():
+        return database.sql("select (pg_current_wal_lsn() - '0/0')::bigint >> 24")[0][0]
+
+    for _ in range(2):
+        before = segment()
+        database.exec("db_failover").check()
+        wait_for("the next segment", lambda before=before: segment() > before)
+        database.wait_complete()

@@ -16,7 +16,7 @@ from lab.site import IMAGES_PORT, Site
 def switch_over(database, count):
     """Returns the time without writes of each switchover."""
     gaps = []
-    nodes = database.wait_complete()
+    nodes = database.wait_complete(synchronous=False)
     with Writers(database, pinned=nodes[:1]) as writers:
         for number in range(count):
             old, new = nodes[number % len(nodes)], nodes[(number + 1) % len(nodes)]
@@ -109,18 +109,24 @@ def test_a_reboot_and_a_firmware_update_switch_over_first_or_are_declined(make_s
         profile = {"address": farm.host, "bmc": {"credential": "bmc"}, "look_s": 0.1}
         cluster.output("device_define", {"what": "profile", "name": "default", "as": profile})
         fleet = stack.enter_context(contextlib.closing(Fleet(Site(cluster, farm, tmp_path))))
-        first, second = (fleet.machine(["BIOS"], device={"node": n.id}) for n in site.nodes[1:])
+        first, second = (
+            fleet.machine(["BIOS"], ssh=True, device={"node": n.id}) for n in site.nodes[1:]
+        )
         reboot = {"devices": first.name, "ladder": ["reset"]}
         preview = cluster.client.exec("device_reboot", reboot, dry_run=True)
         assert "switch over shop" in preview.output[first.name]
-        for bmc, job, params, successor in [
-            (first, "device_reboot", reboot, "n13"),
-            (second, "firmware_update", fleet.selection(devices=second.name, unseen=True), "n12"),
+        update = fleet.selection(devices=second.name, unseen=True)
+        for bmc, job, params, node, successor in [
+            (first, "device_reboot", reboot, site.nodes[1], "n13"),
+            (second, "firmware_update", update, site.nodes[2], "n12"),
         ]:
             booting, started = bmc.gate("boot"), cluster.start(job, params)
             booting.wait()
             assert database.info()["primary"] == successor
+            site.kill_node(node)
+            database.wait("the node is down", lambda info: "is offline" in info["info"])
             booting.open()
+            node.start()
             cluster.result(started).check()
         database.exec("db_suspend_nodes", node_list=[13]).check()
         resets = list(first.host.resets)

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import signal
 import tempfile
@@ -33,8 +34,21 @@ def shared_folder(in_memory=False):
     try:
         yield folder
     finally:
+        segments = _shared_memory_of(processes_in(folder))
         wait_for("the instances end", lambda: not send(processes_in(folder), signal.SIGKILL))
+        for segment in segments:
+            Path(segment).unlink(missing_ok=True)
         shutil.rmtree(folder)
+
+
+def _shared_memory_of(pids):
+    """The files that these servers would leave behind when they are killed."""
+    segments = set()
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            maps = Path(f"/proc/{pid}/maps").read_text()
+            segments.update(re.findall(r"/dev/shm/PostgreSQL\.\d+", maps))
+    return segments
 
 
 def processes_in(folder, name=None):
@@ -120,8 +134,8 @@ class Site:
 
     def kill_node(self, *nodes):
         """Ends everything on these nodes at one instant, as a power cut does."""
-        for node in nodes:
-            self.signal_node(node, signal.SIGSTOP)
+        stopped = [pid for node in nodes for pid in self.signal_node(node, signal.SIGSTOP)]
+        send(stopped, signal.SIGKILL)
         for node in nodes:
             wait_for("the node dies", lambda n=node: not self.signal_node(n, signal.SIGKILL))
 

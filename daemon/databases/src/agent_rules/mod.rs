@@ -259,7 +259,8 @@ impl PostgresAgentRules {
         PostgresAgentAction::InstallSeed
     }
 
-    /// A requested restart waits for the end of an election, and a deposed primary stops faster.
+    /// A requested restart waits for the end of an election. A deposed primary stops in immediate
+    /// mode instead.
     fn is_restart_due(&self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
         let Some(primary) = spec.failover.primary else { return false };
         self.metadata.restart != spec.failover.restart_count(spec.node)

@@ -97,7 +97,7 @@ export function databases() {
 /** @param {any} info @param {any} instance */
 function instanceAction(info, { name, role }) {
   const db_name = info.name;
-  if (info.nodes.suspended.includes(name))
+  if (info.suspended.includes(name))
     return jobButton("Resume", "db_resume_nodes", { db_name, node_list: name });
   if (role === "standby") return jobButton("Make primary", "db_switchover", { db_name, to: name });
   if (role === "offline" || role === "failed")
@@ -114,7 +114,7 @@ const instanceTable = (info) =>
         head: "Role",
         cell: (one) =>
           html`${badge(one.role, ROLE_TONES[one.role])}
-          ${info.nodes.suspended.includes(one.name) ? badge("suspended") : null}`,
+          ${info.suspended.includes(one.name) ? badge("suspended") : null}`,
       },
       { head: "Timeline", cell: (one) => one.timeline, wide: true },
       { head: "Lag", cell: (one) => formatBytes(one.lag_bytes) },

@@ -106,7 +106,7 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 /// PostgreSQL outlives the daemon. But until the daemon is back, load balancers cannot find its
 /// primary, and a lost standby would block its commits.
 fn databases_to_move(run: &Run, node: u32) -> Option<DatabasesOnNode<'_>> {
-    let remedy = Some("give switchover: false, and it runs on during the restart");
+    let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
     let databases = DatabasesOnNode { run, node, stops_instances: false, remedy };
     run.bool_param("switchover", true).then_some(databases)
 }
@@ -139,6 +139,10 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
     let term = run.raft_term();
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
+            // The time for a switchover does not count against `timeout_s`.
+            if let Some(databases) = databases_to_move(run, node) {
+                databases.switch_over(next).await?;
+            }
             Ok(world.clock().cluster_time_us())
         })
         .await?;
@@ -156,9 +160,6 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
             Some(instance) if instance.run != old => return Ok(instance.version),
             Some(instance) => {
                 check_majority_during_restart(run, node).await?;
-                if let Some(databases) = databases_to_move(run, node) {
-                    databases.switch_over(next).await?;
-                }
                 world.cluster().query_or_restart_daemon(node, instance.run).await;
             }
             None => {}

@@ -84,8 +84,8 @@ pub(super) async fn changeable_health(
     Ok(health)
 }
 
-/// The primary. Declines the job unless the database takes writes, and its agent answers.
-pub(super) fn writable_primary(
+/// The primary. Declines the job unless it runs, and its agent answers.
+pub(super) fn running_primary(
     database: &DatabaseHandle<'_>,
     health: &DatabaseHealth,
 ) -> Result<u32, JobError> {
@@ -95,6 +95,7 @@ pub(super) fn writable_primary(
             Err(JobError::Declined(format!("{name} is stopped: use db_start first")))
         }
         Some((primary, _)) if health.run_state() == DatabaseRunState::Running => Ok(primary),
+        Some((primary, _)) if health.is_read_only() => Ok(primary),
         _ => Err(JobError::Declined(format!("{name}: {}", database.describe(health)))),
     }
 }

@@ -5,7 +5,7 @@ use super::parameter_checks::{self, PostgresParameterCheck};
 use super::rolling_restart::{self, RollingRestart};
 use super::{db_set, node_checks};
 use crate::data_volumes::{self, VolumeRequester};
-use crate::database_handle::DatabaseHandle;
+use crate::database_handle::{DatabaseHandle, after_a_change};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -146,15 +146,17 @@ async fn plan_change(database: &DatabaseHandle<'_>) -> Result<ConfigurationChang
     let old = health.database.config.clone();
     let mut new = requested_config(run, &old)?;
     new.check_strict(health.database.volume.redundancy).map_err(JobError::Declined)?;
-    if new.strict && !old.strict && old.running && !health.is_failover_ready() {
+    // Without a standby, these changes would make commits wait, the new password's too.
+    let password = run.param("password");
+    let needs_standby = new.strict && (!old.strict || password.is_some());
+    if needs_standby && old.running && !health.is_failover_ready() {
         let why = database.describe(&health);
         return Err(JobError::Declined(format!("`strict` needs all standbys to stream: {why}")));
     }
     if new.port != old.port {
         database_lookup::ensure_stopped(&health, "a new `port`")?;
     }
-    let password = run.param("password");
-    let primary = password.map(|_| database_lookup::writable_primary(database, &health));
+    let primary = password.map(|_| database_lookup::running_primary(database, &health));
     let password_node = primary.transpose()?;
     let requester = VolumeRequester::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
@@ -162,6 +164,9 @@ async fn plan_change(database: &DatabaseHandle<'_>) -> Result<ConfigurationChang
     let check = PostgresParameterCheck { requester: &requester, node, version: old.version };
     let mut warnings = Vec::new();
     new.parameters = requested_parameters(&check, &old, &mut warnings).await?;
+    if new.memory != old.memory && new.parameters.contains_key("shared_buffers") {
+        warnings.push("the parameter shared_buffers overrides its share of `mem_size`".to_owned());
+    }
     check_nodes(&requester, &health, &new).await?;
     let fallback = rolling_restart::config_in_force(&health);
     Ok(ConfigurationChange { old, new, fallback, password_node, warnings })
@@ -184,10 +189,10 @@ async fn db_configure(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::named_database(&run)?;
     let change = run.memoize_across_reruns("plan", plan_change(&database)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));
-    if let Some(primary) = change.password_node {
-        set_password(&database, primary).await?;
-    }
     db_set::write_change(&database, "configure", &change.old, &change.new).await?;
+    if let Some(primary) = change.password_node {
+        set_password(&database, primary).await.map_err(after_a_change)?;
+    }
     let mut health = rolling_restart::wait_until_loaded(&database).await?;
     let is_needed = run.bool_param("restart", false) && !health.pending_restart_names().is_empty();
     if run.memoize_across_reruns("restart", async { Ok(is_needed) }).await? {

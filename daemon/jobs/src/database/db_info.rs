@@ -16,8 +16,8 @@ pub(crate) static JOB: Job = Job {
         summary: "Show a database, its instances and its problems",
         description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \
             `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
-            `primary`, `failover_ready`, `version`, `problems`, `pending_restart` and \
-            `instances`, which are those of active and suspended nodes. Each has `node`, \
+            `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart` \
+            and `instances`, which are those of active and suspended nodes. Each has `node`, \
             `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is `primary`, \
             `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`.",
         ..database_lookup::READ
@@ -51,7 +51,6 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
             "active": names(&config.active),
             "reserve": names(&config.reserve),
             "failed": names(&failed),
-            "suspended": names(&config.suspended),
         },
         "persistent volume": config.volume,
         "config": config,
@@ -59,6 +58,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
         "primary": primary.map(|node| state.node_name(node)),
         "failover_ready": health.is_failover_ready(),
         "version": config.version,
+        "suspended": names(&config.suspended),
         "problems": problems,
         "pending_restart": health.pending_restart_names(),
         "instances": Vec::from_iter(instances),

@@ -23,10 +23,13 @@ async fn db_restart(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::named_database(&run)?;
     let in_force = async {
         let health = database_lookup::changeable_health(&database).await?;
-        database_lookup::writable_primary(&database, &health)?;
+        database_lookup::running_primary(&database, &health)?;
         Ok(rolling_restart::config_in_force(&rolling_restart::wait_until_loaded(&database).await?))
     };
     let fallback = run.memoize_across_reruns("fallback", in_force).await?;
-    RollingRestart { database: &database, fallback: &fallback }.run().await?;
+    let health = RollingRestart { database: &database, fallback: &fallback }.run().await?;
+    if let names @ [_, ..] = health.pending_restart_names().as_slice() {
+        run.warn(format!("a restart is still pending for {}", names.join(", ")));
+    }
     Ok(Value::Null)
 }

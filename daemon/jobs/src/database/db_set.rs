@@ -66,7 +66,7 @@ pub(super) async fn write_change(
     if set.is_empty() {
         return Ok(());
     }
-    // The lists of nodes depend on each other, and a new port on the stopped database.
+    // The lists of nodes depend on each other, and a new port needs a stopped database.
     let is_among_set = |fields: &[&str]| fields.iter().any(|field| set.contains_key(*field));
     expect.retain(|field, _| {
         set.contains_key(field)

@@ -36,7 +36,7 @@ pub(super) fn plan_switchover(
     health: &DatabaseHealth,
     mut allowed: Vec<u32>,
 ) -> Result<InstanceRestart, JobError> {
-    let primary = database_lookup::writable_primary(database, health)?;
+    let primary = database_lookup::running_primary(database, health)?;
     let target = health.switchover_candidates().into_iter().find(|node| allowed.contains(node));
     if target.is_some() {
         return Ok(InstanceRestart::new(health, primary, target));
@@ -51,7 +51,7 @@ pub(super) fn plan_switchover(
 
 async fn plan(database: &DatabaseHandle<'_>) -> Result<InstanceRestart, JobError> {
     let health = database_lookup::changeable_health(database).await?;
-    let primary = database_lookup::writable_primary(database, &health)?;
+    let primary = database_lookup::running_primary(database, &health)?;
     let active = &health.database.config.active;
     if database.run.param("to").is_none() {
         return plan_switchover(database, &health, active.clone());
@@ -74,7 +74,7 @@ async fn plan(database: &DatabaseHandle<'_>) -> Result<InstanceRestart, JobError
 async fn db_switchover(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::named_database(&run)?;
     let restart = run.memoize_across_reruns("plan", plan(&database)).await?;
-    restart.switch_over(&database).await?;
+    restart.switch_to_preferred(&database).await?;
     let to = restart.prefer.map(|node| database.node_name(node));
     Ok(json!({"from": database.node_name(restart.node), "to": to}))
 }

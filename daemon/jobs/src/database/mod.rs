@@ -17,6 +17,7 @@ pub mod db_state;
 pub mod db_stop;
 pub mod db_switchover;
 mod node_checks;
+mod node_list_plan;
 pub mod node_lists;
 mod parameter_checks;
 mod rolling_restart;

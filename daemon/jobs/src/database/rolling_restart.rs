@@ -3,8 +3,10 @@
 
 use super::{database_lookup, db_set};
 use crate::JobError;
-use crate::database_handle::{DatabaseHandle, ensure_running_is, takes_writes};
-use crate::database_switchover::{InstanceRestart, InstanceRestartResult};
+use crate::database_handle::{
+    DatabaseHandle, after_a_change, ensure_running_is, has_settled_primary,
+};
+use crate::database_switchover::InstanceRestart;
 use tiebeam_databases::agent_protocol::InstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::DatabaseHealth;
@@ -47,18 +49,20 @@ pub(super) struct RollingRestart<'a> {
 impl RollingRestart<'_> {
     /// Restarts the standbys, and then switches over. Returns the health afterwards.
     pub(super) async fn run(&self) -> Result<DatabaseHealth, JobError> {
+        self.restart_all().await.map_err(after_a_change)
+    }
+
+    async fn restart_all(&self) -> Result<DatabaseHealth, JobError> {
         let database = self.database;
         let (primary, standbys) = self.streaming_standbys("standbys", |_, _| true).await?;
-        for node in &standbys {
-            self.restart("restart", *node, true).await?;
+        for node in standbys.iter().chain([&primary]) {
+            self.restart("restart", *node, primary).await?;
         }
-        // After a switchover the new values are in force, and are not taken back.
-        self.restart("restart", primary, standbys.is_empty()).await?;
         // A standby can take a lower limit only after its primary has.
         let is_pending = |health: &DatabaseHealth, node| !health.pending_restart(node).is_empty();
         let (_, pending) = self.streaming_standbys("pending", is_pending).await?;
         for node in pending {
-            self.restart("second restart", node, false).await?;
+            self.restart("second restart", node, primary).await?;
         }
         let health = wait_until_loaded(database).await?;
         let is_left_out = |node: &u32| *node != primary && !standbys.contains(node);
@@ -87,7 +91,7 @@ impl RollingRestart<'_> {
             };
             self.database.wait_until("got its standbys", have_followed).await?;
             let health = wait_until_loaded(self.database).await?;
-            let primary = database_lookup::writable_primary(self.database, &health)?;
+            let primary = database_lookup::running_primary(self.database, &health)?;
             let mut standbys = health.switchover_candidates();
             standbys.retain(|node| wanted(&health, *node));
             Ok((primary, standbys))
@@ -95,11 +99,12 @@ impl RollingRestart<'_> {
         self.database.run.memoize_across_reruns(key, choose).await
     }
 
-    async fn restart(&self, verb: &str, node: u32, may_take_back: bool) -> Result<(), JobError> {
+    /// Restarts one instance. `first_primary` is the primary at the beginning of the job.
+    async fn restart(&self, verb: &str, node: u32, first_primary: u32) -> Result<(), JobError> {
         let database = self.database;
         let run = database.run;
         let plan = async {
-            let health = database.wait_until("got a primary", takes_writes).await?;
+            let health = database.wait_until("got a primary", has_settled_primary).await?;
             let is_primary = health.primary().is_some_and(|(primary, _)| primary == node);
             let successor = health.switchover_candidates().first().copied();
             Ok(InstanceRestart::new(&health, node, successor.filter(|_| is_primary)))
@@ -107,9 +112,17 @@ impl RollingRestart<'_> {
         let restart = run.memoize_across_reruns(&format!("{verb} n{node}"), plan).await?;
         let key = format!("result of {verb} n{node}");
         let result = run.memoize_across_reruns(&key, restart.run(database)).await?;
-        let InstanceRestartResult::StartFailed(error) = result else { return Ok(()) };
-        let failure = format!("{} does not start: {error}", database.node_name(node));
-        if may_take_back && self.take_back(node).await? {
+        let name = database.node_name(node);
+        let Some(error) = result.start_error else {
+            // A standby that is not back has not shown that an instance starts with the new values.
+            if !result.is_back && node != first_primary {
+                return Err(JobError::Failed(format!("{name} has gone away during its restart")));
+            }
+            return Ok(());
+        };
+        let failure = format!("{name} does not start: {error}");
+        // After a switchover the new values are in force, and are not taken back.
+        if result.primary == first_primary && self.take_back(node).await? {
             return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
         }
         Err(JobError::Failed(failure))
@@ -133,7 +146,7 @@ impl RollingRestart<'_> {
             let is_current = |revision| revision >= health.database.revision;
             let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
             let is_up = health.is_streaming(node) || health.role(node) == InstanceRole::Primary;
-            Ok(has_tried && (!health.is_usable(node) || is_up && takes_writes(health)?))
+            Ok(has_tried && (!health.is_usable(node) || is_up && has_settled_primary(health)?))
         };
         database.wait_until("started with its old values", is_back).await?;
         Ok(true)

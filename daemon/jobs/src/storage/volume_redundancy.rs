@@ -63,6 +63,9 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
         )));
     };
     for (name, database) in &databases {
+        if database.is_held() {
+            return Err(JobError::Declined(format!("{name} is held: run db_failover first")));
+        }
         let checked = database.config.check_strict(redundancy);
         checked.map_err(|why| JobError::Declined(format!("{name}: {why}")))?;
         if redundancy == 1 {

@@ -12,10 +12,12 @@ use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
 use tiebeam_databases::agent_rules::observation::{
-    OldDataDisposal, PostgresAgentAction, ReplicationSettings,
+    InstanceObservation, OldDataDisposal, PostgresAgentAction, ReplicationSettings,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
+/// The switch sends a whole segment to each standby, which must not delay the first writes.
+const SEGMENT_SWITCH_DELAY: Duration = Duration::from_secs(3);
 const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl PostgresAgent {
@@ -48,6 +50,7 @@ impl PostgresAgent {
                 timeline_files::remove_timelines_above(&self.directory.data, *timeline)
             }
             PostgresAgentAction::Promote { from, epoch } => {
+                self.promoted = Some(Instant::now());
                 timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
                 self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
             }
@@ -98,6 +101,16 @@ impl PostgresAgent {
             control = ControlFile::read(&self.directory.data, &self.programs)?;
         }
         self.server.start_as_standby(&self.directory, &self.programs, input, &control)
+    }
+
+    /// Each timeline has its own copy of the current WAL segment, and PostgreSQL removes WAL only
+    /// by segment number. Without this switch, a quiet database would grow with each election.
+    pub(super) fn switch_segment_after_promotion(&mut self, seen: &InstanceObservation) {
+        let is_primary = seen.poll().is_some_and(|poll| !poll.in_recovery);
+        if self.promoted.take_if(|at| is_primary && at.elapsed() > SEGMENT_SWITCH_DELAY).is_some() {
+            // After an error, the segment is left when it is full.
+            let _ = self.execute("SELECT pg_switch_wal()");
+        }
     }
 
     fn copy_partial_segments_once(&mut self) {

@@ -55,6 +55,8 @@ struct PostgresAgent {
     unanswered_since: Option<Instant>,
     set_aside: (Vec<PathBuf>, Option<Instant>),
     segment_copy: Option<std::thread::JoinHandle<()>>,
+    /// The time of the promotion, until the primary has moved on to a new WAL segment.
+    promoted: Option<Instant>,
     last_log_line: String,
     started: Instant,
 }
@@ -129,6 +131,7 @@ impl PostgresAgent {
             unanswered_since: None,
             set_aside: (Vec::new(), None),
             segment_copy: None,
+            promoted: None,
             last_log_line: String::new(),
             started: Instant::now(),
             directory,
@@ -171,6 +174,7 @@ impl PostgresAgent {
         };
         let Some(action) = action.filter(|action| saved.is_ok() || is_stop(action)) else {
             self.refresh_config(&input, &seen);
+            self.switch_segment_after_promotion(&seen);
             return false;
         };
         let result = self.perform(&action, &input, pipes);
@@ -305,8 +309,9 @@ impl PostgresAgent {
         let (_, scanned) = self.set_aside;
         if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
             let found = self.directory.set_aside_directories();
-            // Only a standby that streams proves that another copy of the database exists.
-            let may_remove = status.role == InstanceRole::Standby && !input.spec.failover.held;
+            // Old data goes only while the data that has replaced it is in use.
+            let is_in_use = status.role == InstanceRole::Standby || status.is_open;
+            let may_remove = is_in_use && !input.spec.failover.held;
             for (path, _) in found.iter().filter(|(_, has_expired)| *has_expired && may_remove) {
                 let _ = remove_tree(path);
             }

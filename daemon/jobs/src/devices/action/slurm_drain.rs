@@ -155,6 +155,7 @@ pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Res
             .wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok())
             .await;
         quorum_guard::check_quorum_survives(machine, &[])?;
+        quorum_guard::check_databases_survive(machine).await?;
         Ok(machine.now_s())
     };
     let began_s = machine.memoize("draining", begin).await?;
