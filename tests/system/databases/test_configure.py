@@ -79,6 +79,20 @@ def test_max_connections_goes_up_and_down_under_writers(database):
     assert not lost
 
 
+def test_a_rolling_restart_goes_on_under_a_new_master_and_repeats_no_step(site, database):
+    def starts():
+        return [database.agent_log(node).count("Start(") for node in site.nodes]
+
+    before = starts()
+    change = {"db_name": database.name, "params_add": "max_connections=120", "restart": True}
+    job = site.cluster.start("db_configure", change)
+    wait_for("the first restart", lambda: starts() != before, pause=0.02)
+    site.cluster.master().restart()
+    assert site.cluster.result(job).check().output == {"pending_restart": []}
+    assert settings(database, "max_connections") == {"120"}
+    assert starts() == [count + 1 for count in before]
+
+
 @pytest.mark.parametrize("at_once", [True, False])
 def test_a_value_that_prevents_a_start_stops_at_the_first_standby(database, at_once):
     before = pids(database)
