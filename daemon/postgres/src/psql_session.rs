@@ -1,7 +1,8 @@
 //! The agent's long-lived `psql` on the server's unix socket, and the query that polls the server.
 //!
-//! The session is a logical replication connection. It can run both SQL and `IDENTIFY_SYSTEM`, and
-//! it does not count against `max_connections`, so a full server still answers the agent.
+//! While an instance changes its role, the session is a logical replication connection. Only that
+//! kind can ask a standby for its timeline, and a full server still accepts it. Otherwise the
+//! session is an ordinary one, because PostgreSQL 15 wakes all replication sessions at each commit.
 
 use crate::programs::PostgresPrograms;
 use crate::server_config::{REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value};
@@ -39,6 +40,8 @@ const PREPARE_POLL: &str = "PREPARE poll AS
     'in_recovery', pg_is_in_recovery(),
     'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
         ELSE pg_current_wal_flush_lsn() END - '0/0',
+    'primary_wal_file', CASE WHEN NOT pg_is_in_recovery()
+        THEN pg_walfile_name(pg_current_wal_flush_lsn()) END,
     'received_lsn', pg_last_wal_receive_lsn() - '0/0',
     'settings', current_setting($1, true),
     'revision', current_setting($2, true)::bigint,
@@ -65,6 +68,7 @@ type StatReplicationRow = (String, String, u32, Option<u64>);
 struct PollQueryRow {
     in_recovery: bool,
     lsn: u64,
+    primary_wal_file: Option<String>,
     received_lsn: Option<u64>,
     settings: Option<String>,
     revision: Option<u64>,
@@ -84,7 +88,25 @@ pub(crate) enum PsqlQueryError {
     Ended(String),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PsqlSessionKind {
+    Ordinary,
+    Replication,
+}
+
+impl PsqlSessionKind {
+    /// A standby takes its epoch's name only on that epoch's timeline, so it need not be asked.
+    pub(crate) fn for_settings(settings: &ReplicationSettings) -> PsqlSessionKind {
+        let is_following = settings.upstream.is_some_and(|upstream| upstream.uses_epoch_name);
+        if settings.is_open || is_following {
+            return PsqlSessionKind::Ordinary;
+        }
+        PsqlSessionKind::Replication
+    }
+}
+
 pub(crate) struct PsqlSession {
+    pub kind: PsqlSessionKind,
     child: Child,
     responses: Receiver<String>,
     is_poll_pending: bool,
@@ -97,11 +119,22 @@ pub(crate) struct PsqlSession {
     loaded_files: (Option<u64>, Option<String>),
 }
 
-/// A `psql` command for the superuser on the server's socket.
+/// A `psql` command for the superuser on the server's socket. A full server accepts it too.
 pub(crate) fn local_psql(programs: &PostgresPrograms, sockets: &Path, port: u16) -> Command {
+    local_psql_of_kind(programs, sockets, port, PsqlSessionKind::Replication)
+}
+
+fn local_psql_of_kind(
+    programs: &PostgresPrograms,
+    sockets: &Path,
+    port: u16,
+    kind: PsqlSessionKind,
+) -> Command {
     let host = quote_connection_value(&sockets.to_string_lossy());
-    let connection = format!("host={host} port={port} user={SUPERUSER_ROLE} dbname=postgres");
-    let connection = format!("{connection} replication=database");
+    let mut connection = format!("host={host} port={port} user={SUPERUSER_ROLE} dbname=postgres");
+    if kind == PsqlSessionKind::Replication {
+        connection.push_str(" replication=database");
+    }
     let mut command = programs.psql(&connection);
     command.env("PGOPTIONS", SESSION_OPTIONS).env("PGAPPNAME", "tiebeam-agent");
     command.args(["--set", "ON_ERROR_STOP=1", "--set", "VERBOSITY=terse"]);
@@ -127,9 +160,10 @@ impl PsqlSession {
         programs: &PostgresPrograms,
         sockets: &Path,
         port: u16,
+        kind: PsqlSessionKind,
     ) -> std::io::Result<PsqlSession> {
         let (reader, writer) = std::io::pipe()?;
-        let mut command = local_psql(programs, sockets, port);
+        let mut command = local_psql_of_kind(programs, sockets, port, kind);
         command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
         let child = command.spawn()?;
         let (sender, responses) = sync_channel(1);
@@ -145,6 +179,7 @@ impl PsqlSession {
             let _ = sender.send(response);
         })?;
         let mut session = PsqlSession {
+            kind,
             child,
             responses,
             is_poll_pending: false,
@@ -188,9 +223,11 @@ impl PsqlSession {
     ) -> Result<PostgresPollResult, PsqlQueryError> {
         if !self.is_poll_pending {
             let names = format!("'{SETTINGS_PARAMETER}', '{REVISION_PARAMETER}'");
-            let queries =
-                format!("IDENTIFY_SYSTEM;\nEXECUTE poll({names}, {});", self.loaded.is_none());
-            self.write(&format!("{queries}\n\\echo {END_OF_RESPONSE}\n"));
+            if self.kind == PsqlSessionKind::Replication {
+                self.write("IDENTIFY_SYSTEM;\n");
+            }
+            let query = format!("EXECUTE poll({names}, {});", self.loaded.is_none());
+            self.write(&format!("{query}\n\\echo {END_OF_RESPONSE}\n"));
         }
         let response = self.receive(Duration::from_secs(1));
         self.is_poll_pending = matches!(response, Err(PsqlQueryError::Pending));
@@ -205,7 +242,13 @@ impl PsqlSession {
     ) -> Option<PostgresPollResult> {
         let mut lines = response.lines().rev().skip(1);
         let row: PollQueryRow = serde_json::from_str(lines.next()?).ok()?;
-        let timeline = lines.next()?.split('|').nth(1)?.parse().ok()?;
+        let timeline = match (self.kind, &row.primary_wal_file) {
+            (PsqlSessionKind::Replication, _) => lines.next()?.split('|').nth(1)?.parse().ok()?,
+            (PsqlSessionKind::Ordinary, Some(name)) => {
+                u32::from_str_radix(name.get(..8)?, 16).ok()?
+            }
+            (PsqlSessionKind::Ordinary, None) => written.upstream?.epoch,
+        };
         let loaded = row.settings.as_ref().and_then(|text| serde_json::from_str(text).ok());
         let loaded_files = (row.revision, row.settings);
         if let Some(pending_restart) = row.pending_restart {

@@ -208,7 +208,7 @@ def measure_pairs(ours, theirs, pairs, seconds):
         try:
             # The first run after a pause pays for reconnections and overdue timers.
             side.wait_complete()
-            transactions_per_second(side.uri, 1)
+            transactions_per_second(side.uri, 3)
             side.wait_complete()
             rates[side] += [transactions_per_second(side.uri, seconds) for _ in runs]
         finally:

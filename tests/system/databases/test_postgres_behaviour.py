@@ -216,3 +216,28 @@ def test_a_quiet_database_moves_on_to_a_new_wal_segment_after_each_election(site
         database.exec("db_failover").check()
         wait_for("the next segment", lambda before=before: segment() > before)
         database.wait_complete()
+
+
+def test_the_agent_holds_no_wal_sender_unless_the_server_is_full(site):
+    database = site.create("full", params="max_connections=5 superuser_reserved_connections=0")
+    primary = database.wait_complete()[0]
+
+    def agents_wal_senders():
+        titles = [Path(f"/proc/{pid}/cmdline").read_text() for pid in database.processes(primary)]
+        return [title for title in titles if "walsender" in title and "[local]" in title]
+
+    wait_for("an ordinary session", lambda: not agents_wal_senders())
+    with contextlib.ExitStack() as stack:
+        primary.pause()
+        send(database.processes(primary, "agent"), signal.SIGKILL)
+        sessions = []
+
+        def fill():
+            with contextlib.suppress(psycopg.OperationalError):
+                sessions.append(stack.enter_context(database.connect(primary)))
+            return len(sessions) == 5
+
+        wait_for("the server is full", fill)
+        primary.resume()
+        wait_for("a replication session", agents_wal_senders)
+        assert database.primary() is primary and sessions[0].execute("select 1").fetchone()

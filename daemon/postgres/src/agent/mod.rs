@@ -10,7 +10,7 @@ use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
 use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
 use crate::primary_connection::PrimaryReadinessCheck;
 use crate::programs::PostgresPrograms;
-use crate::psql_session::{PsqlQueryError, PsqlSession};
+use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
 use crate::server_log::{ServerLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
 use crate::{control_file, server_config, system_user, timeline_files};
@@ -40,6 +40,8 @@ struct PostgresAgent {
     saved_metadata: InstanceMetadata,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
+    /// Whether an ordinary session has ended on the running server, which may be full.
+    has_session_ended: bool,
     settings: ReplicationSettings,
     /// The revision in the configuration file that this agent wrote last.
     written_revision: Option<u64>,
@@ -120,6 +122,7 @@ impl PostgresAgent {
             saved_metadata: metadata,
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
+            has_session_ended: false,
             settings: server_config::read_settings(&directory).unwrap_or_default(),
             written_revision: None,
             checkpoint: None,
@@ -258,9 +261,14 @@ impl PostgresAgent {
             self.close_sessions();
             return PostgresServerState::Stopped;
         }
+        let kind = match self.has_session_ended {
+            true => PsqlSessionKind::Replication,
+            false => PsqlSessionKind::for_settings(&self.settings),
+        };
+        self.session.take_if(|session| session.kind != kind);
         if self.session.is_none() && self.server.accepts_connections() {
             let sockets = &self.directory.sockets;
-            self.session = PsqlSession::connect(&self.programs, sockets, input.port).ok();
+            self.session = PsqlSession::connect(&self.programs, sockets, input.port, kind).ok();
         }
         let Some(session) = &mut self.session else {
             return PostgresServerState::Unavailable { progress: self.server.replay_progress() };
@@ -276,7 +284,10 @@ impl PostgresAgent {
                 return PostgresServerState::Available(poll);
             }
             Ok(_) | Err(PsqlQueryError::Pending) => {}
-            Err(PsqlQueryError::Ended(_)) => self.session = None,
+            Err(PsqlQueryError::Ended(_)) => {
+                self.session = None;
+                self.has_session_ended |= kind == PsqlSessionKind::Ordinary;
+            }
         }
         self.unanswered_since.get_or_insert_with(Instant::now);
         PostgresServerState::Unavailable { progress: 0 }
@@ -284,6 +295,7 @@ impl PostgresAgent {
 
     fn close_sessions(&mut self) {
         self.session = None;
+        self.has_session_ended = false;
         self.unanswered_since = None;
         self.cancel_checkpoint();
     }
