@@ -42,10 +42,6 @@ impl stub::StubWorld for PasswordOnlyWorld {
     fn latest_state(&self) -> Arc<State> {
         Arc::default()
     }
-
-    fn master_at_submission(&self) -> u32 {
-        11
-    }
 }
 
 impl stub::StubSecrets for PasswordOnlyWorld {

@@ -274,8 +274,6 @@ pub trait World: Send + Sync {
     /// The latest replicated state, for jobs that wait for a condition. A job must base its
     /// decisions on the state that it started with.
     fn latest_state(&self) -> Arc<State>;
-    /// The node that was the master when the job was submitted.
-    fn master_at_submission(&self) -> u32;
     /// Reports the job's progress, as a best effort.
     fn report_progress(&self, percent: u8, text: &str);
 }

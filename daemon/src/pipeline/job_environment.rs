@@ -208,12 +208,6 @@ impl World for JobWorld {
         self.engine.applied.state()
     }
 
-    fn master_at_submission(&self) -> u32 {
-        let live = self.facts.live.as_ref();
-        let id = live.and_then(|live| tiebeam_core::live_job::parse_job_id(&live.id));
-        id.map_or(self.engine.identity.node_id, |(node, _)| node)
-    }
-
     fn report_progress(&self, percent: u8, text: &str) {
         let Some(LiveJobHandle { id, .. }) = &self.facts.live else { return };
         let state = self.engine.applied.state();

@@ -217,10 +217,6 @@ impl stub::StubWorld for SimWorld {
         self.newest.clone()
     }
 
-    fn master_at_submission(&self) -> u32 {
-        self.live.as_ref().map_or(self.master.0, |live| live.job.record.scheduling.master)
-    }
-
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_steps::find_unrequested_logged_command(
             &self.newest,

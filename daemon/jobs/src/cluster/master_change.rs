@@ -5,6 +5,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::live_job::parse_job_id;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -33,7 +34,8 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
     // After a leadership transfer, the job function runs again on the new master. The job is done
     // if the current master is one of the requested nodes.
     let (master, _) = run.cluster().master_and_term();
-    let was = run.world().master_at_submission();
+    // A job's id begins with the node that was the master at its submission.
+    let was = parse_job_id(&run.job_id()).map_or(master, |(node, _)| node);
     let wanted = master_candidates(&run)?;
     let done = match wanted.as_slice() {
         [] => master != was,

@@ -73,7 +73,6 @@ stub! {
         Box::pin(async { Err(not_provided_error("run_child")) })
     }
     fn latest_state(&self) -> Arc<State> { panic_not_provided("latest_state") }
-    fn master_at_submission(&self) -> u32 { panic_not_provided("master_at_submission") }
     fn report_progress(&self, percent: u8, text: &str) -> () {}
 }
 

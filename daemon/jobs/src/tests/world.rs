@@ -204,10 +204,6 @@ impl stub::StubWorld for FakeWorld {
         self.newest.lock().unwrap().clone()
     }
 
-    fn master_at_submission(&self) -> u32 {
-        11
-    }
-
     fn report_progress(&self, percent: u8, _: &str) {
         assert!(percent <= 100);
     }
