@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam::cli::commands;
 use tiebeam::cli::commands::{
-    cancel, completion, config, devices, file, follow, help, history, jobs, login, result_printer,
-    show, start, status, verify, wait, what_happened,
+    cancel, completion, config, databases, devices, file, follow, help, history, jobs, login,
+    result_printer, show, start, status, verify, wait, what_happened,
 };
 use tiebeam::cli::output::output_settings::OutputSettings;
 use tiebeam::cli::output::{config_diff, job_status};
@@ -97,6 +97,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("logout", |s| s.render_value(&json!("logged out"))),
     ("console", |s| s.render_value(&json!("https://n11:20003/console/#code=abc"))),
     ("whoami", |s| s.render_value(&json!({"user": "alice", "groups": ["exausers"]}))),
+    ("databases", |s| databases::render_database_table(&replies::databases(), s)),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
     ("verify", |s| verify::render_verification_report(&replies::folder_report(), s)),

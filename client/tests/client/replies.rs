@@ -224,3 +224,19 @@ pub fn devices() -> Value {
         {"device": "n2", "state": "up", "power": null, "load": 0, "reason": null},
     ]})
 }
+
+/// Outputs of `db_info`: a healthy database, one that lacks a standby, and one without a primary.
+pub fn databases() -> Vec<Value> {
+    let config = json!({"active": [11, 12, 13], "vacancies": 0});
+    let standby = |lag_bytes: u64| json!({"role": "standby", "lag_bytes": lag_bytes});
+    vec![
+        json!({"name": "billing", "state": "running", "primary": "n11", "failover_ready": true,
+               "config": config, "instances": [standby(0), standby(3 << 20)], "problems": []}),
+        json!({"name": "shop", "state": "running", "primary": "n12", "failover_ready": true,
+               "config": config, "instances": [{"role": "offline"}, standby(0)],
+               "problems": ["n11 is offline: a standby is missing"]}),
+        json!({"name": "wiki", "state": "startup", "primary": null, "failover_ready": false,
+               "config": config, "instances": [],
+               "problems": ["there is no primary; an election is under way"]}),
+    ]
+}

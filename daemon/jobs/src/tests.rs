@@ -58,7 +58,8 @@ fn every_declaration_is_complete() {
             assert!(known, "{named}: a substitute is no parameter");
             let sensitive_names = ["password", "secret", "key", "stdin", "env", "params"];
             // The parameters of PostgreSQL are part of the configuration.
-            let is_sensitive = sensitive_names.contains(&param.name) && named != "db_create.params";
+            let is_for_postgres = d.group == "database" && param.name == "params";
+            let is_sensitive = sensitive_names.contains(&param.name) && !is_for_postgres;
             assert!(
                 !is_sensitive || param.secrecy != JobParamRedaction::Open,
                 "{named} would be in the record"

@@ -8,7 +8,7 @@ use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::cmp::Reverse;
 
 const COLUMNS: [&str; 8] =
@@ -120,7 +120,10 @@ impl DatabaseListRow {
     }
 }
 
-fn render_databases(mut rows: Vec<DatabaseListRow>, screen: &OutputSettings) -> String {
+/// Renders the outputs of `db_info`, worst first.
+pub fn render_database_table(infos: &[Value], screen: &OutputSettings) -> String {
+    let parse = |info| DatabaseInfoOutput::deserialize(info).unwrap_or_default();
+    let mut rows = Vec::from_iter(infos.iter().map(parse).map(DatabaseListRow::from));
     rows.sort_by_key(|row| Reverse((row.is_down(), !row.problems.is_empty())));
     if screen.json || screen.format.is_some_and(|format| format != CliOutputFormat::Table) {
         return screen.render_value(&json!(rows));
@@ -139,13 +142,9 @@ impl RunnableSubcommand for DatabasesCommand {
             true => serde_json::from_value(read("db_list", json!({}))?).unwrap_or_default(),
             false => self.names,
         };
-        let mut rows = Vec::new();
-        for name in names {
-            let info = serde_json::from_value(read("db_info", json!({"db_name": name}))?);
-            let info = info.unwrap_or(DatabaseInfoOutput { name, ..Default::default() });
-            rows.push(DatabaseListRow::from(info));
-        }
-        session.print(&render_databases(rows, &session.screen))?;
+        let read_info = |name: &String| read("db_info", json!({"db_name": name}));
+        let infos = names.iter().map(read_info).collect::<Result<Vec<Value>, _>>()?;
+        session.print(&render_database_table(&infos, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }
 }

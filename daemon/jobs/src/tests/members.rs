@@ -330,6 +330,9 @@ fn the_master_transfers_leadership_before_its_removal_or_demotion() {
 #[test]
 fn master_change_transfers_leadership_to_a_requested_node() {
     let cluster = three_voters();
+    let submission = tiebeam_core::fixture::config_set_submission(&cluster.state);
+    let submitted_on_11 = tiebeam_core::Job::from_submission(&submission, 1, 0);
+    *cluster.world.own_job.lock().unwrap() = Some(submitted_on_11.into());
     assert_plan_outcome(&plan(&cluster, "master_change", json!({"nids": [12, 11]})), Well, "");
     assert!(cluster.world.transfers.lock().unwrap().is_empty(), "the master is one of them");
     let request = json!({"nids": ["n13", 12]});
