@@ -57,10 +57,18 @@ def test_a_nearly_full_disk_makes_the_primary_read_only_and_a_full_one_ends_it(s
         subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - size), filler])
 
     leave_free(200 << 20)
-    info = database.wait("read-only", lambda info: "is read-only" in info["info"])
-    assert info["state"] == "startup" and "below 256 MiB the primary is read-only" in info["info"]
-    with pytest.raises(psycopg.OperationalError, match="read-only"):
-        database.connect()
+    # The agent reports the disk first, and makes the primary read-only in its next step.
+    info = database.wait("read-only", lambda info: info["state"] == "startup")
+    assert "below 256 MiB the primary is read-only" in info["info"]
+
+    def is_refused_as_read_only():
+        try:
+            database.connect().close()
+        except psycopg.OperationalError as error:
+            return "read-only" in str(error)
+        return False
+
+    wait_for("PostgreSQL has reloaded its settings", is_refused_as_read_only)
     filler.unlink()
     assert database.primary() is old
     with Writers(database) as writers:
