@@ -23,7 +23,7 @@ pub struct StartOptions {
     pub not_before: Option<String>,
     /// The change is undone unless confirmed in this time (whole seconds).
     pub confirm_within: Option<Duration>,
-    /// The plan token from a dry run. The job applies exactly that plan.
+    /// The id of a dry run. The job does exactly what that dry run showed, or ends in conflict.
     pub plan: Option<String>,
 }
 

@@ -137,8 +137,8 @@ fn a_dry_run_shows_the_plan_and_changes_nothing() {
     assert_eq!(node.output("cluster_info", json!({}))["revision"], 1);
     let users = node.output("user_list", json!({}));
     assert!(!users.to_string().contains("carol"), "{users}");
-    let later = exec(&node, "command_run", json!({"params": {"argv": ["/x"]}, "dry_run": true}));
-    assert_eq!(later.expect_err("later")["data"]["hint"], "not in this version");
+    let act = exec(&node, "command_run", json!({"params": {"argv": ["/x"]}, "dry_run": true}));
+    assert_eq!(act.expect("a result")["result_plan"]["targets"]["nodes"], json!([11]));
 }
 
 #[test]
@@ -182,17 +182,11 @@ fn job_reason_is_recorded_verbatim() {
 #[test]
 fn unimplemented_features_are_rejected_by_name() {
     let node = TestNode::start(Options::default());
-    for (key, value) in [("confirm_within_s", json!(60)), ("plan", json!("token"))] {
-        let error = exec(&node, "db_list", json!({key: value})).expect_err("later");
-        assert_eq!(error["code"], -32002, "{key}: {error}");
-        assert_eq!(error["data"]["field"], key);
-        assert_eq!(error["data"]["hint"], "not in this version");
-    }
     let text = node.call(&node.admin(), "job_history", json!([{"text": "x"}]));
     let text = text.expect_err("later");
     assert_eq!(text["data"]["hint"], "not in this version", "{text}");
     let listed = node.call(&node.admin(), "job_list", json!([])).expect("a list");
-    for job in ["schedule_add", "config_confirm", "token_issue"] {
+    for job in ["token_issue"] {
         assert!(!listed.as_array().expect("names").contains(&json!(job)), "{job} is not listed");
         for call in [("job_start", json!([job])), ("job_help", json!({"name": job}))] {
             let error = node.call(&node.admin(), call.0, call.1).expect_err("later");
@@ -218,6 +212,11 @@ fn validation_errors_name_the_field_but_not_its_value() {
     let admin = node.admin();
     for (job, kwargs, field) in [
         ("db_list", json!({"dryrun": "canary"}), "dryrun"),
+        ("db_list", json!({"plan": "canary"}), "plan"),
+        ("db_list", json!({"plan": "11.1"}), "plan"),
+        ("db_list", json!({"confirm_within_s": 60}), "confirm_within_s"),
+        ("config_set", json!({"confirm_within_s": 0}), "confirm_within_s"),
+        ("config_set", json!({"confirm_within_s": 86_401}), "confirm_within_s"),
         ("db_list", json!({"params": {"extra": "canary"}}), "extra"),
         ("db_list", json!({"volatile": "canary"}), "volatile"),
         ("db_list", json!({"deadline_s": "canary"}), "deadline_s"),

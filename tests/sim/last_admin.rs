@@ -107,6 +107,7 @@ fn apply(
     let (params, plan) = planned;
     let submission = JobSubmission {
         start: None,
+        controls: None,
         name: declaration.name.into(),
         kind: declaration.kind,
         user: ask.user.into(),

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam::cli::commands;
 use tiebeam::cli::commands::{
-    cancel, completion, config, databases, devices, file, follow, help, history, jobs, login,
-    result_printer, show, start, status, verify, wait, what_happened,
+    cancel, completion, config, confirm_and_revert, databases, devices, file, follow, help,
+    history, jobs, login, result_printer, show, start, status, verify, wait, what_happened,
 };
 use tiebeam::cli::output::output_settings::OutputSettings;
 use tiebeam::cli::output::{config_diff, job_status};
@@ -22,6 +22,10 @@ fn render_both_streams(result: &tiebeam::ResultObject, screen: &OutputSettings) 
         &OutputSettings { json: false, ..*screen },
     );
     format!("{}-- standard error --\n{notes}", result_printer::render_job_output(result, screen))
+}
+
+fn with_result_plan(plan: Value) -> tiebeam::ResultObject {
+    tiebeam::ResultObject { result_plan: Some(plan), ..replies::planned_result() }
 }
 
 fn render_follow(screen: &OutputSettings) -> String {
@@ -45,6 +49,17 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("exec", |s| render_both_streams(&replies::result(), s)),
     ("exec-failed", |s| render_both_streams(&replies::failed_result(), s)),
     ("exec-dry-run", |s| render_both_streams(&replies::planned_result(), s)),
+    ("plan", |s| {
+        let targets = json!({"nodes": [11], "devices": ["c01"], "uses": {"programs/wipe": 7}});
+        let plan = json!({"plan": "11.45", "base_revision": 18, "diff": [], "targets": targets});
+        render_both_streams(&with_result_plan(plan), s)
+    }),
+    ("apply", |s| {
+        let plan = json!({"plan": "11.44", "confirm_by": "2026-11-20T04:10:06.000000Z"});
+        render_both_streams(&with_result_plan(plan), s)
+    }),
+    ("confirm", |s| confirm_and_revert::render_confirmation("11.45", s)),
+    ("revert", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("result", |s| render_both_streams(&tiebeam::ResultObject::unfinished("11.44"), s)),
     ("start", |s| start::render_job_id("11.42", s)),
     ("wait", |s| wait::render_finished_flag(true, s)),
@@ -85,6 +100,12 @@ const GOLDEN: &[(&str, Rendering)] = &[
         let (nodes, states) = replies::nodes();
         let members = status::node_rows(&replies::cluster(), &nodes, &states);
         status::render_cluster_status(&replies::cluster(), &members, &replies::health(), s)
+    }),
+    ("status-unconfirmed", |s| {
+        let mut cluster = replies::cluster();
+        cluster["unconfirmed"] =
+            json!([{"job": "11.45", "name": "config_set", "user": "admin", "remaining_s": 280}]);
+        status::render_cluster_status(&cluster, &[], &[], s)
     }),
     ("status-headless", |s| {
         status::render_cluster_status(&Value::Null, &[], &replies::health(), s)

@@ -28,7 +28,8 @@ pub enum ConfigRollbackRule {
     Membership,
     /// Never rolled back, because the device jobs enforce rules that span several device sections.
     Devices,
-    /// Never rolled back, because the section describes files and systems outside the cluster.
+    /// Never rolled back, because the section describes files, systems outside the cluster, or
+    /// jobs that start by themselves.
     External,
 }
 
@@ -124,6 +125,12 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         "databases",
         feature_level::DATABASES,
         "the jobs of the group database",
+        ConfigRollbackRule::External,
+    ),
+    define_section(
+        crate::schedules::SECTION,
+        feature_level::CHANGE_CONTROL,
+        "the jobs of the group schedules",
         ConfigRollbackRule::External,
     ),
 ];

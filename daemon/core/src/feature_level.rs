@@ -39,9 +39,13 @@ pub const ACCOUNTS: u32 = 9;
 pub const DATABASES: u32 = 10;
 /// From this feature level on, a database can be restarted, switched over, reconfigured and reset.
 pub const DATABASE_CHANGES: u32 = 11;
+/// From this feature level on, there are saved plans, changes that need a confirmation, and
+/// schedules.
+pub const CHANGE_CONTROL: u32 = 12;
+
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = DATABASE_CHANGES + 1;
+pub const NEXT: u32 = CHANGE_CONTROL + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

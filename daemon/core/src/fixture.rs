@@ -42,6 +42,7 @@ pub fn single_node_state() -> State {
 pub fn config_set_submission(state: &State) -> JobSubmission {
     JobSubmission {
         start: None,
+        controls: None,
         name: "config_set".into(),
         kind: Kind::Modify,
         user: "admin".into(),

@@ -5,7 +5,9 @@
 
 use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
 use crate::config_validation::is_account_name;
+use crate::feature_level;
 use crate::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
@@ -36,14 +38,15 @@ pub struct JobCallOptions {
     /// The config revision at which the caller previewed the change. The job is checked for
     /// conflicts against this revision.
     pub base_revision: Option<u64>,
+    /// The id of the saved plan to apply.
+    pub plan: Option<String>,
+    /// The change is reverted unless it is confirmed within this many seconds.
+    pub confirm_within_s: Option<u64>,
 }
-
-/// Keys that are reserved for a later version.
-const RESERVED_KEYS: [&str; 2] = ["confirm_within_s", "plan"];
 
 /// The keys that this version supports, as listed in the error hint.
 const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, \
-                    not_before, start_within_s, base_revision";
+                    not_before, start_within_s, base_revision, plan, confirm_within_s";
 
 fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
@@ -70,10 +73,6 @@ impl JobCallOptions {
     }
 
     fn parse_option(&mut self, key: &str, value: &Value) -> Result<(), RpcError> {
-        if RESERVED_KEYS.contains(&key) {
-            let absent = value.is_null();
-            return if absent { Ok(()) } else { Err(RpcError::not_in_this_version(key)) };
-        }
         match key {
             "params" => self.params = parse_params_map(value)?,
             "dry_run" => self.dry_run = parse_bool(key, value)?,
@@ -91,6 +90,8 @@ impl JobCallOptions {
             "base_revision" => {
                 return Err(invalid_parameter_error(key, "`base_revision` must be a revision"));
             }
+            "plan" => self.plan = parse_plan_id(value)?,
+            "confirm_within_s" => self.confirm_within_s = parse_confirm_within(value)?,
             "wait_s" => self.wait_ms = parse_seconds(key, value)?.map(|s| (s * 1000.0) as u64),
             _ => {
                 let text = format!("there is no key {:?} beside `params`", shown(key));
@@ -153,6 +154,25 @@ fn parse_seconds(key: &str, value: &Value) -> Result<Option<f64>, RpcError> {
     }
 }
 
+fn parse_plan_id(value: &Value) -> Result<Option<String>, RpcError> {
+    match value.as_str().filter(|id| crate::live_job::parse_job_id(id).is_some()) {
+        None if !value.is_null() => {
+            Err(invalid_parameter_error("plan", "`plan` must be a job id such as \"11.57\"")
+                .hint("a dry run returns it in `result_plan`"))
+        }
+        id => Ok(id.map(str::to_owned)),
+    }
+}
+
+fn parse_confirm_within(value: &Value) -> Result<Option<u64>, RpcError> {
+    let seconds = value.as_f64().filter(|s| (1.0..=CONFIRM_WITHIN_MAX_S as f64).contains(s));
+    if seconds.is_none() && !value.is_null() {
+        let text = format!("`confirm_within_s` must be from 1 to {CONFIRM_WITHIN_MAX_S} seconds");
+        return Err(invalid_parameter_error("confirm_within_s", text));
+    }
+    Ok(seconds.map(|seconds| seconds.ceil() as u64))
+}
+
 fn parse_time(key: &str, value: &Value) -> Result<Option<Time>, RpcError> {
     match value.as_str().and_then(Time::parse) {
         None if !value.is_null() => {
@@ -194,6 +214,32 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
     }
 }
 
+/// Refuses the kwargs that a member at this feature level could misread.
+pub fn check_kwargs_supported(
+    declaration: &JobDeclaration,
+    kwargs: &JobCallOptions,
+    level: u32,
+) -> Result<(), RpcError> {
+    if kwargs.not_before.is_some() && level < feature_level::FIRMWARE {
+        return Err(RpcError::not_in_this_version("not_before"));
+    }
+    if level >= feature_level::CHANGE_CONTROL {
+        return Ok(());
+    }
+    // An older master would run the job for real.
+    if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.has_preview {
+        let message = format!("{} has no dry run", declaration.name);
+        return Err(RpcError { message, ..RpcError::not_in_this_version("dry_run") });
+    }
+    if kwargs.plan.is_some() {
+        return Err(RpcError::not_in_this_version("plan"));
+    }
+    if kwargs.confirm_within_s.is_some() {
+        return Err(RpcError::not_in_this_version("confirm_within_s"));
+    }
+    Ok(())
+}
+
 /// Checks the kwargs that depend on the job's kind and declaration.
 pub fn check_kwargs(declaration: &JobDeclaration, kwargs: &JobCallOptions) -> Result<(), RpcError> {
     if kwargs.volatile && declaration.kind != Kind::Read {
@@ -203,9 +249,13 @@ pub fn check_kwargs(declaration: &JobDeclaration, kwargs: &JobCallOptions) -> Re
     if kwargs.volatile && (declaration.always_recorded || kwargs.dry_run) {
         return Err(invalid_parameter_error("volatile", "this call always leaves a record"));
     }
-    if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.supports_dry_run {
-        let message = format!("{} has no dry run", declaration.name);
-        return Err(RpcError { message, ..RpcError::not_in_this_version("dry_run") });
+    if kwargs.plan.is_some() && (kwargs.dry_run || declaration.kind == Kind::Read) {
+        return Err(invalid_parameter_error("plan", "a dry run or a read cannot apply a plan"));
+    }
+    if kwargs.confirm_within_s.is_some() && declaration.kind != Kind::Modify {
+        let text = format!("{} does not only change the configuration", declaration.name);
+        return Err(invalid_parameter_error("confirm_within_s", text)
+            .hint("leave `confirm_within_s` out: nothing else can be reverted"));
     }
     if kwargs.volatile && kwargs.not_before.is_some() {
         return Err(invalid_parameter_error("not_before", "a volatile job cannot begin later"));
@@ -520,8 +570,6 @@ mod tests {
     #[test]
     fn kwargs_are_read_or_refused_by_name() {
         assert_eq!(JobCallOptions::parse(&Value::Null).unwrap(), JobCallOptions::default());
-        let later = JobCallOptions::parse(&json!({"confirm_within_s": 60})).unwrap_err();
-        assert_eq!(later.hint.as_deref(), Some("not in this version"));
         assert!(JobCallOptions::parse(&json!({"username": "a"})).is_err());
         assert_eq!(
             JobCallOptions::parse(&json!([])).unwrap(),

@@ -4,6 +4,7 @@
 //! submission and stored in the log entry.
 
 use crate::device_action::JobPermitsAndDeviceAction;
+use crate::job_targets::JobTargets;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
@@ -215,9 +216,11 @@ pub struct JobDeclaration {
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
     pub scope: Option<fn(&State, CallingUserAndTime<'_>, &Params) -> JobPermitsAndDeviceAction>,
-    /// Whether a job of kind `act` supports `dry_run`. Without this support, a dry run would really
-    /// execute the job.
-    pub supports_dry_run: bool,
+    /// Whether the function of a job of kind `act` previews its work in a dry run. Otherwise a dry
+    /// run does not call the function, and shows only the targets.
+    pub has_preview: bool,
+    /// Resolves what a job of kind `act` would act on.
+    pub targets: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<JobTargets, RpcError>,
     /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
     /// The version that introduced the job.
@@ -265,7 +268,8 @@ impl JobDeclaration {
         precheck: no_precheck,
         state_check: |_, _, _| Ok(()),
         scope: None,
-        supports_dry_run: false,
+        has_preview: false,
+        targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
         since: "0.1.0",
         since_level: 1,
@@ -286,6 +290,16 @@ impl JobDeclaration {
     /// The parameter of this name.
     pub fn find_param(&self, name: &str) -> Option<&'static Param> {
         self.params.iter().find(|param| param.name == name)
+    }
+
+    /// The names of the given parameters that are secret, by their declaration or by State.
+    pub fn secret_param_names(&self, state: &State, params: &Params) -> Vec<&'static str> {
+        let extra = (self.extra_secrets)(state, params);
+        let is_secret = |param: &&Param| {
+            param.secrecy != JobParamRedaction::Open || extra.contains(&param.name)
+        };
+        let given = self.params.iter().filter(|param| params.contains_key(param.name));
+        given.filter(is_secret).map(|param| param.name).collect()
     }
 
     /// The help text that `job_help(name)` returns.
@@ -396,7 +410,7 @@ impl JobDeclaration {
         });
         // Forms need the parameter order, and JSON objects are unordered.
         schema["x-order"] = self.params.iter().map(|param| param.name).collect();
-        if self.supports_dry_run {
+        if self.has_preview {
             schema["x-previews"] = json!(true);
         }
         if !any_of.is_empty() {

@@ -1,8 +1,10 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
 use crate::device_action::DeviceCommandFlags;
+use crate::job_controls::JobControls;
 use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{JobSubmission, RequiredRights};
+use crate::saved_plans::PlanToApply;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -46,6 +48,8 @@ pub struct Job {
     /// Whether the account that started the job was deleted. Its name may have been reused since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controls: Option<Arc<JobControls>>,
 }
 
 /// A command that a job runs on a node, tracked from the moment its intent entry is in the log.
@@ -154,6 +158,7 @@ impl Job {
             recorded: OrdMap::new(),
             start: s.start,
             is_account_deleted: false,
+            controls: s.controls,
         }
     }
 
@@ -184,6 +189,19 @@ impl Job {
         record.outcome = Some(outcome);
         record.result.result_code = outcome.code();
         record.result.result_desc = error;
+    }
+
+    /// Sets one member of the record's `result_plan`.
+    pub(crate) fn add_to_result_plan(&mut self, key: &str, value: Value) {
+        self.record_mut().result.result_plan.get_or_insert_default()[key] = value;
+    }
+
+    pub fn plan_to_apply(&self) -> Option<&PlanToApply> {
+        self.controls.as_ref()?.plan.as_ref()
+    }
+
+    pub(crate) fn confirm_within_s(&self) -> Option<u64> {
+        self.controls.as_ref()?.confirm_within_s
     }
 
     /// Whether the job has finished. Only the commit time can still be added to its record.

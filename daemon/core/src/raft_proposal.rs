@@ -120,6 +120,8 @@ pub struct JobSubmission {
     /// job's start instead of its submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::JobStartWindow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controls: Option<Arc<crate::job_controls::JobControls>>,
 }
 
 /// A configuration path that a job function read, recorded to detect conflicting changes.
@@ -184,6 +186,11 @@ pub enum PlannedStateWrite {
     PermitRevoke {
         /// The permit's number.
         id: u64,
+    },
+    /// Ends the countdown of an unconfirmed change, because it is confirmed or reverted.
+    ResolveUnconfirmed {
+        /// The id of the job that made the change.
+        job: String,
     },
 }
 
@@ -408,6 +415,8 @@ bodies! {
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
     /// A step in the failover of a database.
     Database(crate::database_failover::DatabaseStepProposal) = 24,
+    /// The wall clock was corrected, so the schedules count from now.
+    RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
 }
 
 /// Expires a device request whose result was never reported.

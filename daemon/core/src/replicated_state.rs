@@ -239,6 +239,14 @@ pub struct State {
     /// The failover state of each database, by the database's id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub databases: OrdMap<String, crate::database_failover::DatabaseFailoverState>,
+    /// The saved plans, by the sequence numbers of their dry runs.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub plans: OrdMap<u64, crate::saved_plans::SavedPlan>,
+    /// The changes that wait for a confirmation, by the sequence numbers of their jobs.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub schedule_cursors: crate::schedules::ScheduleCursors,
     /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
     /// Jobs that created a revision and have not reached the stage `committed`.

@@ -12,15 +12,16 @@ use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
+use tiebeam_core::job_controls::JobControls;
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
 use tiebeam_core::raft_proposal::{
     IdempotencyKeyAndDigest, JobPlan, JobSubmission, RequiredRights, SingleEntryJobProposal,
 };
-use tiebeam_core::{State, general_settings};
+use tiebeam_core::{State, feature_level, general_settings};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
-use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
+use tiebeam_proto::{ErrorCode, Kind, Outcome, RpcError, canonical, time::Time};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobCallAdmissionError {
@@ -46,6 +47,7 @@ pub struct AdmittedCall<F = NoFaults> {
     pub submitted: Time,
     pub needs: Arc<RequiredRights>,
     pub locks: Arc<[JobPathLock]>,
+    pub controls: JobControls,
     /// The digest of the call, to detect a reused request id.
     call_digest: String,
     faults: F,
@@ -85,15 +87,14 @@ pub fn admit_job_call<F: FaultInjector>(
     kwargs: JobCallOptions,
     (needs, digest, faults): (
         impl FnOnce(&JobDeclaration, &Params) -> RequiredRights,
-        impl FnOnce(&Value) -> String,
+        impl Fn(&Value) -> String,
         F,
     ),
 ) -> Result<AdmittedCall<F>, JobCallAdmissionError> {
     job_call_validation::check_kwargs(declaration, &kwargs)
         .map_err(JobCallAdmissionError::Malformed)?;
-    if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::feature_level::FIRMWARE {
-        return Err(JobCallAdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
-    }
+    job_call_validation::check_kwargs_supported(declaration, &kwargs, state.feature_level)
+        .map_err(JobCallAdmissionError::Malformed)?;
     let params = job_call_validation::check_params(declaration, &kwargs.params)
         .map_err(JobCallAdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
@@ -105,7 +106,7 @@ pub fn admit_job_call<F: FaultInjector>(
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
-    let is_read_only = kwargs.dry_run && declaration.supports_dry_run;
+    let is_read_only = kwargs.dry_run && declaration.kind == Kind::Act;
     let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
     let needs = Arc::new(needs);
     let locks = locks.into();
@@ -114,8 +115,22 @@ pub fn admit_job_call<F: FaultInjector>(
         Some(_) if faults.should_skip_step(SkippableExecutorStep::DigestCall) => String::new(),
         Some(_) => {
             let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
-            digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
+            let options = [
+                kwargs.not_before.map(|time| json!(time)),
+                kwargs.plan.as_ref().map(|id| json!({"plan": id})),
+                kwargs.confirm_within_s.map(|seconds| json!(seconds)),
+            ];
+            digest(&call.into_iter().chain(options.into_iter().flatten()).collect())
         }
+    };
+    let saves_plan = kwargs.dry_run
+        && declaration.kind != Kind::Read
+        && state.feature_level >= feature_level::CHANGE_CONTROL;
+    let controls = JobControls {
+        call_digest: (saves_plan || kwargs.plan.is_some())
+            .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
+        confirm_within_s: kwargs.confirm_within_s,
+        ..JobControls::default()
     };
     Ok(AdmittedCall {
         declaration,
@@ -127,6 +142,7 @@ pub fn admit_job_call<F: FaultInjector>(
         submitted,
         needs,
         locks,
+        controls,
         call_digest,
         faults,
     })
@@ -192,14 +208,14 @@ impl<F: FaultInjector> AdmittedCall<F> {
             self.kwargs.deadline_s.or(declaration.deadline_s).unwrap_or_else(default_s);
         // Without the nonce, a short pruned record could be recovered from its hash by brute force.
         let stores_nonce =
-            redacted.has_commitment || state.feature_level >= tiebeam_core::feature_level::RECORDED;
+            redacted.has_commitment || state.feature_level >= feature_level::RECORDED;
         JobSubmission {
             name: Arc::from(declaration.name),
             kind: declaration.kind,
             user: Arc::from(self.user.as_str()),
             credential_revision: state.user_entry_revision(&self.user).unwrap_or(0),
             reason: self.kwargs.reason.clone(),
-            mode: if self.kwargs.dry_run { Mode::DryRun } else { Mode::Immediate },
+            mode: self.mode(),
             parameters: Arc::new(redacted.parameters),
             nonce: stores_nonce.then(|| self.nonce.clone()),
             inputs,
@@ -212,6 +228,16 @@ impl<F: FaultInjector> AdmittedCall<F> {
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
             start: self.start_condition(state, deadline_s),
+            controls: (self.controls != JobControls::default())
+                .then(|| Arc::new(self.controls.clone())),
+        }
+    }
+
+    fn mode(&self) -> Mode {
+        match self.controls.scheduled {
+            Some(_) => Mode::Scheduled,
+            None if self.kwargs.dry_run => Mode::DryRun,
+            None => Mode::Immediate,
         }
     }
 

@@ -12,10 +12,12 @@ import { jobs } from "./pages/jobs.js";
 import { catalogue } from "./pages/catalogue.js";
 import { overview } from "./pages/overview.js";
 import { permits } from "./pages/permits.js";
+import { schedules } from "./pages/schedules.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
 import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
+import { refreshUnconfirmed, watchUnconfirmed } from "./view/unconfirmed.js";
 
 /** @import { Page, Route } from "./address.js" */
 
@@ -34,6 +36,7 @@ const PAGES = new Map(
     "config/": config,
     history: timeline,
     permits,
+    schedules,
   }),
 );
 /** Minimum time between loads. A busy cluster has thousands of events a second. */
@@ -135,4 +138,8 @@ addEventListener("keydown", (event) => {
 visit.draw();
 await initSession();
 visit.refreshLoop();
-watchEvents(() => visit.page.ignoresEvents || visit.wake());
+watchUnconfirmed();
+watchEvents(() => {
+  refreshUnconfirmed();
+  if (!visit.page.ignoresEvents) visit.wake();
+});

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_databases::database_config::{self, DataVolumeConfig, ResolvedDatabase};
 use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
@@ -69,6 +70,18 @@ pub(crate) fn check_new_name<'a>(
         Some(other) => Err(RpcError::invalid(field, format!("{other} exists: take another name"))),
         None => Ok(()),
     }
+}
+
+/// The targets of a job that acts on all nodes of the volume that [`find_volume`] finds.
+pub(crate) fn volume_targets(
+    state: &State,
+    params: &Params,
+    fields: [&str; 2],
+) -> Result<JobTargets, RpcError> {
+    let (name, mut volume) = find_volume(state, params, fields)?;
+    volume.nodes.sort_unstable();
+    Ok(JobTargets::from_nodes(volume.nodes)
+        .using(state, &[database_config::VOLUMES_SECTION, &name]))
 }
 
 /// The volume that one of two parameters names: the first by name, the second by id.

@@ -293,6 +293,9 @@ pub trait Clock: Send + Sync {
     fn cluster_time_us(&self) -> u64;
     /// The current time, for checking whether permits and tokens have expired.
     fn expiry_clock(&self) -> ClusterAndWallTime;
+    /// The time zone with this IANA name, from the system's database.
+    fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone>;
+
     /// Sleeps, but returns early once the job is cancelled or past its deadline.
     fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
 }

@@ -383,7 +383,7 @@ impl Run {
                 let output = error.partial_output().cloned().map(Arc::new);
                 JobPlan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
             }
-            Ok(output) if dry_run && self.is_action_dry_run() => {
+            Ok(output) if dry_run && self.is_action_dry_run() && !output.is_null() => {
                 JobPlan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
             }
             Ok(_) if dry_run => dry_run_plan(&draft),

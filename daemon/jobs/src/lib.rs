@@ -27,11 +27,14 @@ mod firmware;
 mod history;
 pub mod job_context;
 mod job_definition;
+mod job_execution;
 mod jobs;
 mod node_batches;
 mod node_selector;
 mod nodes;
+pub mod plan_lookup;
 pub mod reserved_names;
+pub mod schedules;
 mod storage;
 mod users;
 
@@ -46,6 +49,7 @@ pub use feeds::feed_config as feed;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};
+pub use job_execution::run_job_to_result;
 pub use users::user_init::USER_INIT;
 
 #[cfg(test)]

@@ -8,6 +8,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::job_targets::JobTargets;
+use tiebeam_proto::RpcError;
 
 /// The prefix of a group selector.
 const GROUP_PREFIX: &str = "group:";
@@ -40,6 +43,31 @@ pub(crate) fn nodes_from_selectors(
 ) -> Result<Vec<u32>, JobError> {
     resolve_selectors(&node_config_entries(run), wanted)
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
+}
+
+/// The targets of a job that acts on the nodes in the parameter `field`, or on all nodes.
+pub(crate) fn node_targets(
+    state: &State,
+    params: &Params,
+    field: &str,
+) -> Result<JobTargets, RpcError> {
+    let members = node_entries_from_state(state);
+    let Some(wanted) = params.get(field) else {
+        return Ok(JobTargets::from_nodes(members.into_keys()));
+    };
+    let nodes = resolve_selectors(&members, wanted).map_err(|why| RpcError::invalid(field, why))?;
+    Ok(JobTargets::from_nodes(nodes))
+}
+
+/// The targets of a job that uses [`select_active_nodes`] with the parameter `nodes`.
+pub(crate) fn active_node_targets(
+    state: &State,
+    _: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<JobTargets, RpcError> {
+    let mut targets = node_targets(state, params, "nodes")?;
+    targets.nodes.retain(|node| !is_suspended_in(state, *node));
+    Ok(targets)
 }
 
 /// Resolves node selectors against `state`. Returns `None` if they select all nodes or cannot be
@@ -88,8 +116,12 @@ pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, Jo
 
 /// Whether the configuration says that a node is suspended.
 pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
+    is_suspended_in(&run.state(), node)
+}
+
+fn is_suspended_in(state: &State, node: u32) -> bool {
     let at = State::node_path(node).child("suspended");
-    run.state().config.redacted_value(&at) == Some(Value::Bool(true))
+    state.config.redacted_value(&at) == Some(Value::Bool(true))
 }
 
 /// The configuration's entries of all nodes, by id.

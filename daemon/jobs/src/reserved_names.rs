@@ -7,8 +7,7 @@
 use tiebeam_proto::RpcError;
 
 /// Exact reserved names, sorted for binary search.
-const NAMES: [&str; 15] = [
-    "config_confirm",
+const NAMES: [&str; 10] = [
     "file_delete",
     "file_get",
     "file_list",
@@ -16,10 +15,6 @@ const NAMES: [&str; 15] = [
     "plugin_add",
     "plugin_list",
     "plugin_remove",
-    "schedule_add",
-    "schedule_list",
-    "schedule_pause",
-    "schedule_remove",
     "token_issue",
     "token_list",
     "token_revoke",

@@ -59,7 +59,9 @@ fn every_declaration_is_complete() {
             let sensitive_names = ["password", "secret", "key", "stdin", "env", "params"];
             // The parameters of PostgreSQL are part of the configuration.
             let is_for_postgres = d.group == "database" && param.name == "params";
-            let is_sensitive = sensitive_names.contains(&param.name) && !is_for_postgres;
+            // `schedule_add` conceals its `params` if the scheduled job has a secret among them.
+            let is_exempt = is_for_postgres || d.name == "schedule_add";
+            let is_sensitive = sensitive_names.contains(&param.name) && !is_exempt;
             assert!(
                 !is_sensitive || param.secrecy != JobParamRedaction::Open,
                 "{named} would be in the record"

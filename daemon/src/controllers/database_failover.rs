@@ -97,7 +97,7 @@ fn replace_node(engine: &Arc<Engine>, name: &str, node: u32) -> impl Future<Outp
         name: "db_suspend_nodes",
         params: json!({"db_name": name, "node_list": [node.to_string()]}),
         reason: format!("{node_name} has been offline for longer than volume_move_delay"),
-        held_device: None,
+        problem: None,
     };
     root_job_runner::retry_until_aborted(engine.clone(), job)
 }

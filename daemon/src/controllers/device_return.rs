@@ -30,7 +30,7 @@ impl DeviceReservedByJob {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),
             reason: format!("after job {}", self.job),
-            held_device: Some(self.device.clone()),
+            problem: Some(("held", self.device.clone())),
         }
     }
 }

@@ -30,7 +30,7 @@ impl FirmwareSnapshotExpiry {
             name: "firmware_snapshot_delete",
             params: json!({"name": self.name}),
             reason: "expired".to_owned(),
-            held_device: None,
+            problem: None,
         }
     }
 }

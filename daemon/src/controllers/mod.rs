@@ -3,13 +3,16 @@
 //!
 //! Due work is derived from State alone, so a new master continues where the old one stopped.
 
+mod cron;
 pub mod database_failover;
 mod deferred_jobs;
 mod device_return;
 mod firmware_snapshot_expiry;
 mod root_job_runner;
+mod unconfirmed_revert;
 
 use crate::engine::Engine;
+use cron::CronController;
 use device_return::DeviceReservedByJob;
 use firmware_snapshot_expiry::FirmwareSnapshotExpiry;
 use root_job_runner::AutomaticRootJobRequest;
@@ -19,6 +22,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 use tokio_util::task::AbortOnDropHandle;
+use unconfirmed_revert::OverdueChange;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -27,6 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 enum AutoStartedJob {
     Return(DeviceReservedByJob),
     Expiry(FirmwareSnapshotExpiry),
+    Revert(OverdueChange),
 }
 
 impl AutoStartedJob {
@@ -43,6 +48,7 @@ impl AutoStartedJob {
         match self {
             AutoStartedJob::Return(device) => device.is_due_for_return(state),
             AutoStartedJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
+            AutoStartedJob::Revert(_) => true,
         }
     }
 
@@ -50,6 +56,7 @@ impl AutoStartedJob {
         match self {
             AutoStartedJob::Return(device) => device.to_return_job(),
             AutoStartedJob::Expiry(snapshot) => snapshot.to_delete_job(),
+            AutoStartedJob::Revert(change) => change.to_revert_job(),
         }
     }
 }
@@ -59,23 +66,29 @@ pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
     let mut last_revisions = [None; 2];
     let mut tasks: BTreeMap<AutoStartedJob, AbortOnDropHandle<()>> = BTreeMap::new();
-    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+    let mut cron = CronController::default();
+    let pause = |cron: &CronController| {
+        let until_due = cron.time_until_due(engine.proposer.wall_now());
+        until_due.map_or(POLL_INTERVAL, |until_due| until_due.min(POLL_INTERVAL))
+    };
+    while engine.sleep_unless_stopped(pause(&cron)).await {
         let state = engine.applied.state();
         if !engine.is_master() {
             tasks.clear();
+            cron = CronController::default();
             continue;
         }
         let trusts_clock = engine.cluster.clocks.suspect_offset_us(&state).is_none();
         let now = trusts_clock.then(|| engine.proposer.wall_now());
-        if let Some(now) = now {
-            deferred_jobs::enqueue_due_jobs(&engine, &state, now).await;
-        }
         let revisions = ["devices", "firmware"]
             .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
             due_jobs = AutoStartedJob::all_from_state(&state);
         }
+        let overdue = unconfirmed_revert::overdue_changes(&state, engine.now_for_expiry());
+        due_jobs.retain(|due_job| !matches!(due_job, AutoStartedJob::Revert(_)));
+        due_jobs.extend(overdue.map(AutoStartedJob::Revert));
         // Drop the tasks that are no longer needed or have ended. A task ends only if it panics,
         // and the loop below then starts it again.
         tasks.retain(|due_job, task| due_jobs.contains(due_job) && !task.is_finished());
@@ -85,6 +98,10 @@ pub async fn run_controllers(engine: Arc<Engine>) {
                     root_job_runner::retry_until_aborted(engine.clone(), due_job.to_root_job());
                 AbortOnDropHandle::new(tokio::spawn(task))
             });
+        }
+        if let Some(now) = now {
+            deferred_jobs::enqueue_due_jobs(&engine, &state, now).await;
+            cron.start_due_runs(&engine, &state, now).await;
         }
     }
 }

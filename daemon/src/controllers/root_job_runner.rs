@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_proto::Outcome;
+use tiebeam_proto::record::Mode;
 
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 const LONGEST_RETRY: Duration = Duration::from_secs(3600);
@@ -17,9 +18,8 @@ pub(super) struct AutomaticRootJobRequest {
     pub name: &'static str,
     pub params: Value,
     pub reason: String,
-    /// The reserved device that this job returns to service, if any. If an attempt fails, the
-    /// `problems` job reports the error for this device.
-    pub held_device: Option<String>,
+    /// The kind and subject under which a failed attempt is reported as a problem.
+    pub problem: Option<(&'static str, String)>,
 }
 
 /// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
@@ -29,8 +29,8 @@ pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: AutomaticRootJ
     let mut retry_error = None;
     loop {
         let ended = run_job_as_root(&engine, job.name, &job.params, &job.reason).await;
-        if let (Err(why), Some(device)) = (ended, &job.held_device) {
-            let open = || engine.retry_errors.create_slot("held", device.clone());
+        if let (Err(why), Some((kind, subject))) = (ended, &job.problem) {
+            let open = || engine.retry_errors.create_slot(kind, subject.clone());
             retry_error.get_or_insert_with(open).set_error(why);
         }
         tokio::time::sleep(pause).await;
@@ -51,9 +51,9 @@ async fn run_job_as_root(
         let state = engine.applied.state();
         let mut live =
             state.running.iter().chain(&state.waiting).map(|job| &state.jobs[job].record);
-        if let Some(record) =
-            live.find(|record| &*record.name == name && *record.parameters == params)
-        {
+        if let Some(record) = live.find(|record| {
+            &*record.name == name && *record.parameters == params && record.mode != Mode::DryRun
+        }) {
             break record.job.to_string();
         }
         match submit::start_as_root(engine, name, params.clone(), reason).await {

@@ -243,6 +243,10 @@ impl Clock for JobWorld {
         self.engine.applied.cluster_time_us()
     }
 
+    fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> {
+        crate::local::wall_clock::time_zone(name)
+    }
+
     fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
         let wait =
             self.await_unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));

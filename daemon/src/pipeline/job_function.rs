@@ -29,12 +29,12 @@ pub async fn run_job_function(
     {
         run.warn(warning);
     }
-    let function = AssertUnwindSafe((job.run)(run.clone())).catch_unwind();
-    let result = function.await.unwrap_or_else(|_| {
+    let function = AssertUnwindSafe(tiebeam_jobs::run_job_to_result(job, run.clone(), dry_run));
+    let mut plan = function.catch_unwind().await.unwrap_or_else(|_| {
         tracing::error!(job = job.declaration.name, "a job function panicked");
-        Err(JobError::failed("the job failed by a fault of the daemon; its log names the place"))
+        let why = "the job failed by a fault of the daemon; its log names the place";
+        run.into_plan(Err(JobError::failed(why)), dry_run)
     });
-    let mut plan = run.into_plan(result, dry_run);
     if let Some(preview) = &mut plan.dry_run {
         let locks = (job.declaration.locks)(&engine.applied.state(), params);
         let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();

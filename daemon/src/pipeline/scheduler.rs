@@ -93,7 +93,8 @@ fn now_us(engine: &Engine) -> u64 {
 
 /// Runs a job's function in a task of its own.
 fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
-    let (engine, scheduler) = (engine.clone(), scheduler.clone());
+    let engine = engine.clone();
+    let scheduler = scheduler.clone();
     // A panic in the job function is caught in `run_job_function`, and fails only that job.
     tokio::spawn(task_supervisor::stop_on_panic("job-runner", async move {
         let state = engine.applied.state();
@@ -128,7 +129,8 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
 /// Runs the job function until it returns or is abandoned. Returns the plan: the job's outcome and
 /// the changes to apply.
 async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDriver) -> JobPlan {
-    let (job, view) = (run.job().clone(), run.state_seen_by_job().clone());
+    let job = run.job().clone();
+    let view = run.state_seen_by_job().clone();
     let indeterminate =
         |why: &str| JobPlan::unsuccessful(view.revision, Outcome::Indeterminate, why);
     let Some(found) = tiebeam_jobs::find_job_or_internal(&job.record.name) else {

@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::call_admission`] makes these decisions. After the checks, the work runs in
 //! its own task, so a client that disconnects does not interrupt it.
 
-use super::{admission_limits, job_function};
+use super::{admission_limits, job_function, plan_call};
 use crate::engine::Engine;
 use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use crate::state::proposer::ProposeError;
@@ -23,6 +23,7 @@ use tiebeam_executor::call_admission::{
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_jobs::environment_traits::ChildJobOptions;
+use tiebeam_jobs::schedules::due_runs::DueRun;
 use tiebeam_jobs::{Job, reserved_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -120,14 +121,7 @@ pub async fn start_as_root(
     params: Params,
     reason: &str,
 ) -> Result<StartedJob, RpcError> {
-    let facts =
-        Arc::new(RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() });
-    let submitter = Submitter {
-        user: "root".to_owned(),
-        source: "master".to_owned(),
-        facts,
-        child_options: ChildJobOptions::default(),
-    };
+    let submitter = Submitter::internal("root");
     let kwargs =
         JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
     start_admitted_job(
@@ -135,6 +129,29 @@ pub async fn start_as_root(
         admit_job_call(engine, &submitter, find_job_definition(engine, name)?, kwargs)?,
     )
     .await
+}
+
+/// Starts a schedule's run.
+///
+/// # Errors
+/// Any refusal or failure that prevents the job from being created.
+pub(super) async fn start_scheduled(
+    engine: &Arc<Engine>,
+    run: &DueRun,
+    kwargs: JobCallOptions,
+) -> Result<StartedJob, RpcError> {
+    let job = find_job_definition(engine, &run.schedule.job)?;
+    let mut admitted = admit_job_call(engine, &Submitter::internal(run.user()), job, kwargs)?;
+    admitted.call.controls.scheduled = Some(run.claim.clone());
+    start_admitted_job(engine, admitted).await
+}
+
+/// The context of a call that the master makes on behalf of `user`.
+pub(super) fn internal_call_context(
+    engine: &Engine,
+    user: &str,
+) -> Result<JobCallContext, RpcError> {
+    Submitter::internal(user).call_context(engine)
 }
 
 async fn start_admitted_job(
@@ -153,7 +170,8 @@ async fn start_admitted_job(
         &state,
         principal_for_user(engine, &admitted.call.user),
         &admitted.call.params,
-    )?;
+    )
+    .map_err(|error| plan_call::as_stale_plan_error(&admitted.call, error))?;
     admission_limits::check_admission(engine, &state, &admitted.call)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run_or_queue_job(&engine, admitted).await });
@@ -207,6 +225,26 @@ struct Submitter {
 }
 
 impl Submitter {
+    fn internal(user: &str) -> Submitter {
+        let facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
+        Submitter {
+            user: user.to_owned(),
+            source: "master".to_owned(),
+            facts: Arc::new(facts),
+            child_options: ChildJobOptions::default(),
+        }
+    }
+
+    fn call_context(&self, engine: &Engine) -> Result<JobCallContext, RpcError> {
+        let nonce = engine.keys.cluster.fresh_nonce();
+        Ok(JobCallContext {
+            user: self.user.clone(),
+            request: self.facts.clone(),
+            nonce: nonce.map_err(|error| internal_error("make a nonce", &error))?,
+            submitted: engine.proposer.wall_now(),
+        })
+    }
+
     fn from_call(call: &RpcCallContext) -> Result<Submitter, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
@@ -227,16 +265,13 @@ fn admit_job_call(
     engine: &Arc<Engine>,
     submitter: &Submitter,
     job: &'static Job,
-    kwargs: JobCallOptions,
+    mut kwargs: JobCallOptions,
 ) -> Result<AdmittedCallWithJobDefinition, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
     let user = submitter.user.clone();
-    let nonce = engine.keys.cluster.fresh_nonce();
-    let nonce = nonce.map_err(|error| internal_error("make a nonce", &error))?;
-    let request = submitter.facts.clone();
-    let submitted = engine.proposer.wall_now();
-    let caller = JobCallContext { user: user.clone(), request, nonce, submitted };
+    let plan = plan_call::resolve_plan(engine, &user, declaration, &mut kwargs)?;
+    let caller = submitter.call_context(engine)?;
     let state = engine.applied.state();
     let digest = |call: &Value| {
         engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
@@ -258,7 +293,10 @@ fn admit_job_call(
     let callbacks = (needs, digest, NoFaults);
     let admission = call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
-        Ok(call) => Ok(AdmittedCallWithJobDefinition { job, call }),
+        Ok(mut call) => {
+            call.controls.plan = plan;
+            Ok(AdmittedCallWithJobDefinition { job, call })
+        }
         Err(JobCallAdmissionError::Malformed(error)) => Err(error),
         Err(JobCallAdmissionError::Denied(why)) => {
             engine.auth.audit_denial(&user, &submitter.source, declaration.name);
@@ -325,9 +363,9 @@ async fn queue_job(
     admission_limits::check_queued_parameter_bytes(state, call)?;
     let inputs = encrypt_params(engine, &call.params)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
-    propose_call(engine, call, Body::Submit(Box::new(submission)))
-        .await?
-        .map_or_else(|| Err(RpcError::new(ErrorCode::Internal, "a submission is never stale")), Ok)
+    let started = propose_call(engine, call, Body::Submit(Box::new(submission))).await?;
+    // Only a schedule's run can be stale here, and the next poll submits it again.
+    started.ok_or_else(|| RpcError::new(ErrorCode::Internal, "the submission is stale"))
 }
 
 /// Runs the job function against the newest State, and proposes the job and its result as a single

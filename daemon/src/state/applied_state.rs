@@ -336,6 +336,7 @@ mod tests {
         Job {
             start: None,
             is_account_deleted: false,
+            controls: None,
             sequence,
             record: serde_json::from_value(record).unwrap(),
             stage: Stage::Finished,

@@ -26,7 +26,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 10] = [
+const SHARED_BY_JOBS: [&str; 11] = [
     "data_volumes",
     "database_handle",
     "database_switchover",
@@ -35,6 +35,7 @@ const SHARED_BY_JOBS: [&str; 10] = [
     "job_definition",
     "node_batches",
     "node_selector",
+    "plan_lookup",
     "reserved_names",
     "environment_traits",
 ];

@@ -74,9 +74,10 @@ def test_a_preview_is_stale_only_after_a_change_of_its_own_place(page, cluster):
     expect(page.locator("del")).to_have_text("1")
     cluster.output("config_set", path="app/seats", value=2)
     button(page, "Start").click()
-    expect(page.get_by_role("alert")).to_contain_text("preview")
-    expect(button(page, "Start")).to_be_hidden()
+    shown_job(page, "conflict")
+    expect(page.locator("main")).to_contain_text("app/seats has changed")
     assert cluster.client.config_get("app/seats") == 2
+    button(page, "Run again").click()
     button(page, "Preview").click()
     expect(page.locator("del")).to_have_text("2")
     cluster.output("config_set", path="app/tables", value=3)

@@ -60,7 +60,7 @@ class StartOptions(TypedDict, total=False):
     confirm_within_s: float
     """The change is undone unless `config_confirm` comes in this time."""
     plan: str
-    """The plan token of a dry run. The job applies exactly that plan or fails with `Conflict`."""
+    """The job id of a dry run. The job does exactly what that showed, or ends in conflict."""
 
 
 class ExecOptions(StartOptions, total=False):

@@ -39,12 +39,16 @@ _FAILURES: dict[int, type[errors.JobFailed]] = {
 
 
 class Plan(TypedDict, total=False):
-    """The changes that a dry run predicts."""
+    """The changes that a dry run predicts. Other jobs have at most the last three keys."""
 
     base_revision: int
     diff: list[dict[str, Any]]
     commands: list[dict[str, Any]]
     locks: list[str]
+    targets: dict[str, Any]
+    plan: str
+    confirm_within_s: int
+    confirm_by: str
 
 
 class JobRecord(TypedDict, total=False):
@@ -114,6 +118,11 @@ class JobResult:
     def ok(self) -> bool:
         """Whether the job did what it was asked."""
         return self.code == ResultCode.OK
+
+    @property
+    def confirm_by(self) -> str | None:
+        """The RFC 3339 time at which a change with `confirm_within_s` is reverted."""
+        return (self.plan or {}).get("confirm_by")
 
     @property
     def finished(self) -> bool:

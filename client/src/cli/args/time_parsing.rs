@@ -1,8 +1,9 @@
-//! Parses the times that people type for `--since` and `--until`.
+//! Parses the times that people type for `--since` and `--until`, and durations.
 
 use crate::cli::output::cli_error::CliError;
 use jiff::civil::{Date, DateTime};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
+use std::time::Duration;
 
 /// Unit suffixes and their lengths in seconds.
 const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
@@ -12,7 +13,7 @@ const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)
 /// # Errors
 /// The input is not a recognised time.
 pub fn parse_time(text: &str) -> Result<String, CliError> {
-    match resolve_time(text, &Zoned::now()) {
+    match resolve_time(text, &ZonedDateTime::now()) {
         Some(time) => Ok(time),
         None => Err(CliError::usage_with_hint(
             format!("{text:?} is no time"),
@@ -21,23 +22,33 @@ pub fn parse_time(text: &str) -> Result<String, CliError> {
     }
 }
 
-fn resolve_time(text: &str, now: &Zoned) -> Option<String> {
+fn resolve_time(text: &str, now: &ZonedDateTime) -> Option<String> {
     let text = text.trim();
     if text.parse::<Timestamp>().is_ok() {
         return Some(text.to_owned());
     }
     let zone = now.time_zone();
-    let start_of = |date: Date| date.to_zoned(zone.clone()).ok();
+    let start_of = |date: Date| date.to_zoned_datetime(zone.clone()).ok();
     let time = match text {
         "now" => Some(now.clone()),
         "today" => start_of(now.date()),
         "yesterday" => start_of(now.date().yesterday().ok()?),
         _ => match text.parse::<DateTime>() {
-            Ok(time) => time.to_zoned(zone.clone()).ok(),
+            Ok(time) => time.to_zoned_datetime(zone.clone()).ok(),
             Err(_) => now.checked_sub(parse_duration(text)?).ok(),
         },
     };
     time.map(|time| time.timestamp().to_string())
+}
+
+/// Parses a number of seconds, or a duration such as `5m`, for clap.
+///
+/// # Errors
+/// The input is neither.
+pub fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let duration = || Some(parse_duration(text)?.unsigned_abs());
+    seconds.or_else(duration).ok_or("give seconds, or a duration such as 90s, 5m or 2h")
 }
 
 /// Parses a duration such as `90s`, `15m`, `2h`, `3d` or `1w`, optionally followed by `ago`.
@@ -56,7 +67,7 @@ mod tests {
 
     #[test]
     fn parses_absolute_and_relative_times() {
-        let now: Zoned = "2026-12-22T10:30:00+09:00[+09:00]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-22T10:30:00+09:00[+09:00]".parse().unwrap();
         for (text, means) in [
             ("2026-11-20T04:05:06.1Z", "2026-11-20T04:05:06.1Z"),
             ("2026-11-20T04:05:06+01:00", "2026-11-20T04:05:06+01:00"),

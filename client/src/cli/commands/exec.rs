@@ -58,22 +58,31 @@ impl RunnableSubcommand for ExecJobCommand {
             }
             _ => {}
         }
-        let (name, params) = self.invocation.resolve_name_and_params(session)?;
-        let options = self.invocation.start_options();
-        let client = session.client()?;
-        let interrupt = CtrlCHandler::install();
-        let mut result = client.exec_within(&name, params, &options, INITIAL_WAIT)?;
-        if result.result_code == UNFINISHED {
-            interrupt.set_job_id(&result.result_jobid);
-            match wait_for_result(&client, &result.result_jobid, &interrupt) {
-                Ok(ended) => result = ended,
-                // Report a warning, because an error would suggest that no job was started.
-                Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
-            }
-        }
-        interrupt.mark_finished();
+        let result = run_and_wait(&self.invocation, session)?;
         result_printer::print_job_result(&result, session)
     }
+}
+
+/// Runs the job, and waits for its result.
+pub(super) fn run_and_wait(
+    invocation: &JobInvocationArgs,
+    session: &mut CliSession,
+) -> Result<ResultObject, CliError> {
+    let (name, params) = invocation.resolve_name_and_params(session)?;
+    let options = invocation.start_options();
+    let client = session.client()?;
+    let interrupt = CtrlCHandler::install();
+    let mut result = client.exec_within(&name, params, &options, INITIAL_WAIT)?;
+    if result.result_code == UNFINISHED {
+        interrupt.set_job_id(&result.result_jobid);
+        match wait_for_result(&client, &result.result_jobid, &interrupt) {
+            Ok(ended) => result = ended,
+            // Report a warning, because an error would suggest that no job was started.
+            Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
+        }
+    }
+    interrupt.mark_finished();
+    Ok(result)
 }
 
 /// Waits for a job's result. Shows a progress bar on a terminal.

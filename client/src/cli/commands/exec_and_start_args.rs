@@ -3,7 +3,7 @@
 use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params::{self, CliJobParamsByName};
-use crate::cli::args::param_coercion;
+use crate::cli::args::{param_coercion, time_parsing};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use clap::Args;
@@ -43,11 +43,11 @@ pub struct JobInvocationArgs {
     /// Give up if the job cannot begin within this many seconds of that time [default: 3600]
     #[arg(long, value_name = "SECONDS", requires = "not_before")]
     pub start_within: Option<u64>,
-    /// Undo the change unless `config_confirm` comes in this many seconds
-    #[arg(long, value_name = "SECONDS", hide = true)]
-    pub confirm_within: Option<u64>,
-    /// Apply exactly the plan that a dry run returned with this token
-    #[arg(long, value_name = "TOKEN", hide = true)]
+    /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
+    #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+    pub confirm_within: Option<Duration>,
+    /// Apply exactly the plan that the dry run with this id made
+    #[arg(long, value_name = "ID")]
     pub plan: Option<String>,
     /// The job and its parameters: `JOB name: value name: value …`
     #[arg(value_name = "JOB [NAME: VALUE …]")]
@@ -82,7 +82,7 @@ impl JobInvocationArgs {
                 Some(seconds) => format!("{time}/PT{seconds}S"),
                 None => time,
             }),
-            confirm_within: self.confirm_within.map(Duration::from_secs),
+            confirm_within: self.confirm_within,
             plan: self.plan.clone(),
         }
     }

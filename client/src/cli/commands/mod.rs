@@ -3,6 +3,7 @@
 pub mod cancel;
 pub mod completion;
 pub mod config;
+pub mod confirm_and_revert;
 pub mod console;
 pub mod databases;
 pub mod devices;
@@ -16,6 +17,7 @@ pub mod history;
 pub mod jobs;
 pub mod login;
 pub mod man_pages;
+pub mod plan_and_apply;
 pub mod result;
 pub mod result_printer;
 pub mod show;
@@ -53,13 +55,17 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 24] = [
+pub static COMMANDS: [SubcommandEntry; 28] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
     subcommand_entry::<result::JobResultCommand>(),
     subcommand_entry::<follow::FollowCommand>(),
     subcommand_entry::<cancel::CancelJobCommand>(),
+    subcommand_entry::<plan_and_apply::PlanCommand>(),
+    subcommand_entry::<plan_and_apply::ApplyCommand>(),
+    subcommand_entry::<confirm_and_revert::ConfirmCommand>(),
+    subcommand_entry::<confirm_and_revert::RevertCommand>(),
     subcommand_entry::<history::HistoryCommand>(),
     subcommand_entry::<what_happened::WhatHappenedCommand>(),
     subcommand_entry::<show::ShowJobCommand>(),

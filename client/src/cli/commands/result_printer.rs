@@ -16,7 +16,9 @@ use tiebeam_proto::outcome::UNFINISHED;
 
 /// Renders the job's output, or the plan of a dry run, for standard output.
 pub fn render_job_output(result: &ResultObject, screen: &OutputSettings) -> String {
-    match (&result.result_output, &result.result_plan) {
+    // A job that is no dry run has no diff here, only the id of its plan or its time to confirm.
+    let dry_run = result.result_plan.as_ref().filter(|plan| plan.get("diff").is_some());
+    match (&result.result_output, dry_run) {
         (Some(output), _) => screen.render_value(output),
         (None, Some(plan)) => render_dry_run_plan(plan, screen),
         (None, None) if screen.json => screen.render_value(&Value::Null),
@@ -40,6 +42,13 @@ pub fn render_warnings_and_error(result: &ResultObject, screen: &OutputSettings)
         );
     }
     let job = screen.escape_line(&result.result_jobid);
+    if let Some(time) = result.result_plan.as_ref().and_then(|plan| plan["confirm_by"].as_str()) {
+        let _ = writeln!(
+            text,
+            "reverted at {} unless: tiebeam confirm {job}",
+            screen.format_time(time)
+        );
+    }
     if result.result_code == UNFINISHED {
         let _ = writeln!(text, "job {job} still runs; `tiebeam follow {job}` shows it");
     } else if result.result_code != 0 {
@@ -115,8 +124,17 @@ fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {
     }
     let mut text = format!("against revision {}\n", screen.render_inline(&plan["base_revision"]));
     let _ = write!(text, "{}", config_diff::render_config_diff(&plan["diff"], screen));
-    for (label, key) in [("command", "commands"), ("lock", "locks")] {
-        for item in plan[key].as_array().into_iter().flatten() {
+    let targets = &plan["targets"];
+    let used_paths = targets["uses"].as_object().into_iter().flat_map(|uses| uses.keys());
+    let lists = [
+        ("command", &plan["commands"]),
+        ("lock", &plan["locks"]),
+        ("node", &targets["nodes"]),
+        ("device", &targets["devices"]),
+        ("uses", &used_paths.cloned().collect()),
+    ];
+    for (label, list) in lists {
+        for item in list.as_array().into_iter().flatten() {
             let _ = writeln!(text, "{} {}", screen.dim(label), screen.render_inline(item));
         }
     }

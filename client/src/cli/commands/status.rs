@@ -130,6 +130,9 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
     for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
         let _ = writeln!(text, "    {}", screen.render_inline(problem));
     }
+    for change in cluster["unconfirmed"].as_array().into_iter().flatten() {
+        let _ = writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed(change, screen));
+    }
     if !members.is_empty() {
         let (word, tone) = match tolerable_voter_failures(members) {
             0 => ("no other failure".to_owned(), TextColour::Warning),
@@ -145,6 +148,18 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
         text.push_str(&screen.render_table(&COLUMNS, &rows));
     }
     text
+}
+
+fn describe_unconfirmed(change: &Value, screen: &OutputSettings) -> String {
+    let field = |key: &str| screen.escape_line(change[key].as_str().unwrap_or_default());
+    let text = format!(
+        "{} by {} is reverted in {} s unless: tiebeam confirm {}",
+        field("name"),
+        field("user"),
+        change["remaining_s"],
+        field("job")
+    );
+    screen.colourize(&text, TextColour::Warning)
 }
 
 /// The number of online voters that may fail before the cluster loses its quorum.

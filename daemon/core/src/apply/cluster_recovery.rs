@@ -19,7 +19,8 @@ use crate::raft_proposal::{
     SkippedRaftEntryPlaceholder,
 };
 use crate::replicated_state::{Member, State, UserPasswordCredential};
-use crate::tree_diff;
+use crate::unconfirmed_changes::UnconfirmedChange;
+use crate::{schedules, tree_diff};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -118,6 +119,7 @@ impl State {
         (self.config, self.revision) = (config, revision);
         self.make_only_voter(new, entry.index);
         self.hold_databases();
+        self.drop_plans_and_reverts(new);
         self.retain_config_for_archive(revision);
         let record = self.archive_job(&mut entry, job.record);
         self.archive_full_config(&mut entry, &record, new.wall);
@@ -170,8 +172,26 @@ impl State {
             for user in self.config_section_keys("users") {
                 config = config.bump_revision_at(&path(&["users", &user]), revision)?;
             }
+            // A trial copy of a cluster must not run the original's schedules.
+            for name in self.config_section_keys(schedules::SECTION) {
+                let paused = path(&[schedules::SECTION, &name, "paused"]);
+                config = config.set(&paused, &json!(true), revision)?;
+            }
         }
         Ok(config)
+    }
+
+    /// Drops the plans, because they may have been used since. Also confirms each change whose
+    /// revert would resume a schedule after a restore, or bring back a secret without its key.
+    fn drop_plans_and_reverts(&mut self, new: &ClusterRecoveryParams) {
+        self.plans.clear();
+        let is_restored = new.cause == ClusterIncarnationCause::Restored;
+        let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
+            let resumes_schedule = is_restored && change.overlaps(&path(&[schedules::SECTION]));
+            let lacks_key = new.drop_secrets && change.has_old_secrets();
+            !resumes_schedule && !lacks_key
+        };
+        self.unconfirmed = self.unconfirmed.clone().into_iter().filter(can_revert).collect();
     }
 
     fn config_section_keys(&self, section: &str) -> Vec<String> {
@@ -242,6 +262,7 @@ impl State {
         parameters.insert("node".into(), json!(new.node));
         let submission = JobSubmission {
             start: None,
+            controls: None,
             name: new.cause.job_name().into(),
             kind: Kind::Modify,
             user: "root".into(),

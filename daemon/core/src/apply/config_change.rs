@@ -7,6 +7,7 @@ use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
 use crate::device_permit::DevicePermitTable;
 use crate::feature_level;
+use crate::live_job::parse_job_id;
 use crate::membership::JoinToken;
 use crate::raft_proposal::{ConfigPathRead, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
@@ -27,6 +28,8 @@ pub(crate) struct EvaluatedPlanWrites {
     pub clocks: OrdMap<u32, SuspectClockOffsets>,
     pub permits: DevicePermitTable,
     pub accounts: CreatedAndDeletedUsers,
+    /// The id of the job whose unconfirmed change is confirmed or reverted.
+    pub resolved: Option<String>,
 }
 
 impl EvaluatedPlanWrites {
@@ -81,6 +84,7 @@ impl State {
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
             accounts: CreatedAndDeletedUsers::default(),
+            resolved: None,
         }
     }
 
@@ -176,6 +180,7 @@ impl State {
                 issued.map_err(|why| refused("", why))?;
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
+            PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
         }
         Ok(())
     }
@@ -201,6 +206,9 @@ impl State {
             let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
             self.locks_held.release(&doubt.locks);
         }
+        if let Some((_, sequence)) = pending.resolved.as_deref().and_then(parse_job_id) {
+            self.unconfirmed.remove(&sequence);
+        }
         self.credentials = pending.credentials.clone();
         self.join_tokens = pending.join_tokens.clone();
         self.clocks = pending.clocks.clone();
@@ -210,7 +218,7 @@ impl State {
             return None;
         }
         self.revision += 1;
-        self.config = pending.config.clone();
+        let before = std::mem::replace(&mut self.config, pending.config.clone());
         self.apply_account_changes(&pending.accounts);
         let touches =
             |section| pending.changes.iter().any(|change| change.path.starts_with(section));
@@ -219,6 +227,9 @@ impl State {
         }
         if touches("devices") {
             self.prune_past_device_actions();
+        }
+        if touches(crate::schedules::SECTION) {
+            self.restart_changed_schedules(&before);
         }
         Some(self.revision)
     }

@@ -6,6 +6,7 @@ use crate::deferred_jobs::EnqueueDeferredJob;
 use crate::live_job::Job;
 use crate::raft_proposal::{CancelJobProposal, JobSubmission, ScheduleJobProposal};
 use crate::replicated_state::State;
+use crate::schedules::ScheduledRun;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
 use tiebeam_proto::time::Time;
@@ -20,8 +21,15 @@ impl State {
         if let Some(result) = self.check_job_admission(submission) {
             return result;
         }
+        let run = submission.controls.as_ref().and_then(|controls| controls.scheduled.as_ref());
+        if run.is_some_and(|run| self.is_run_stale(run, submission)) {
+            return ApplyResult::Stale;
+        }
         let mut job = self.new_job(submission);
         entry.add_log_index_to_job_record(&mut job);
+        if let Some(Err(why)) = run.map(|run| self.claim_due_time(run, &job.record.job)) {
+            return self.decline_job(entry, job, why, entry.header.wall);
+        }
         match self.authorize_submission(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => return self.decline_job(entry, job, denied, entry.header.wall),
@@ -38,7 +46,18 @@ impl State {
         } else {
             self.add_to_queue(entry, job, 0);
         }
+        if let Some(run) = run {
+            let late_us = u64::try_from(submission.submitted.0 - run.due.0).unwrap_or(0);
+            self.apply_enqueue_deferred(entry, &EnqueueDeferredJob { job: self.last_job, late_us });
+        }
         ApplyResult::Job { id, record: None }
+    }
+
+    /// Whether the master must submit a schedule's run anew. A new password of the owner must not
+    /// decline the run, as it would decline a call.
+    fn is_run_stale(&self, run: &ScheduledRun, submission: &JobSubmission) -> bool {
+        !self.is_run_current(run)
+            || self.user_entry_revision(&submission.user) != Some(submission.credential_revision)
     }
 
     /// The reason to decline a device action because its device is busy. Other kinds of jobs wait

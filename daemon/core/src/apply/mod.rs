@@ -5,6 +5,7 @@
 //! would diverge. There is one file per kind of entry.
 
 mod audit_and_logins;
+mod change_control;
 mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
@@ -28,7 +29,7 @@ use crate::replicated_state::State;
 use serde::Serialize;
 use std::sync::Arc;
 use tiebeam_proto::chain;
-use tiebeam_proto::record::{Archived, ChainLink, JobRecord};
+use tiebeam_proto::record::{Archived, ChainLink, JobRecord, Mode};
 use tiebeam_proto::{Kind, Stage, canonical, time::Time};
 
 /// The context of the entry being applied: its log position, its header and the effects so far.
@@ -162,6 +163,10 @@ impl State {
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
             Body::Database(step) => self.apply_database_step(entry, step),
+            Body::RewindSchedules(_) => {
+                self.rewind_schedules();
+                ApplyResult::Done
+            }
         }
     }
 
@@ -202,6 +207,9 @@ impl State {
         self.archive_record(entry, &*record, Some(record.clone()));
         if record.kind == Kind::Read {
             self.chain.reads += 1;
+        }
+        if record.mode == Mode::Scheduled {
+            self.record_run_outcome(&record);
         }
         record
     }

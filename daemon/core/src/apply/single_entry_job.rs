@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Returns the result for a submission that must not create a job: its request id is known or
-    /// expired, or there are too many live jobs.
+    /// expired, its plan cannot be used, or there are too many live jobs.
     pub(super) fn check_job_admission(&self, submission: &JobSubmission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
@@ -91,6 +91,9 @@ impl State {
                     return Some(ApplyResult::Refused(reused_request_id_error(&key.key)));
                 }
             }
+        }
+        if let Err(error) = self.check_plan_usable(submission) {
+            return Some(ApplyResult::Refused(error));
         }
         (self.jobs.len() >= limits::LIVE_JOBS_MAX).then(|| {
             let text = format!("there are {} live jobs already", self.jobs.len());
@@ -108,7 +111,9 @@ impl State {
             let wall = self.wall;
             self.requests.insert(&submission.user, key, id, clock, wall);
         }
-        Job::from_submission(submission, sequence, self.clock_us)
+        let mut job = Job::from_submission(submission, sequence, self.clock_us);
+        self.use_plan(&mut job);
+        job
     }
 
     /// Makes the authoritative check of the user's rights. The check before the proposal was only
@@ -157,13 +162,21 @@ impl State {
         pending: Option<EvaluatedPlanWrites>,
         time: Time,
     ) -> ApplyResult {
+        let refusal = self.change_control_refusal(&job, plan, pending.as_ref());
+        let pending = pending.filter(|_| refusal.is_none());
+        let plan = refusal.as_ref().unwrap_or(plan);
+        if plan.dry_run.is_some() {
+            job.record_mut().result.result_plan = plan.dry_run.clone();
+        }
+        if plan.outcome == Outcome::Ok {
+            self.apply_job_controls(&mut job, pending.as_ref());
+        }
         let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;
         result.result_output = plan.output.clone();
         result.result_warnings = plan.warnings.clone();
-        result.result_plan = plan.dry_run.clone();
         result.result_revision = revision;
         if !plan.derived.is_empty() {
             let until = self.clock_us.saturating_add(DERIVED_US);

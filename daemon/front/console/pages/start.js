@@ -1,16 +1,22 @@
-// The form that starts a job. If the job supports a dry run, the form previews it and then starts
-// exactly what was previewed. The URL only prefills the form, so a link cannot start a job.
+// The form that starts a job. The preview is a dry run, and its plan starts exactly what was
+// previewed. The URL only prefills the form, so a link cannot start a job.
 
 import { pageUrl, navigate } from "../address.js";
 import { Refusal, call, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { choices, field, parseInput } from "../view/field.js";
 import { toTimestamp, withZone } from "../view/time.js";
-import { diff, renderValue } from "../view/value.js";
+import { diff, renderValue, targetList } from "../view/value.js";
 import { card, disabledButton, notice, prose } from "../view/widgets.js";
 
 /** Optional parameters after this many fields are collapsed. */
 const OPEN_FIELDS = 2;
+
+const CONFIRM_FIELD = html`<div class="field">
+  <label for="confirm">Confirm within</label
+  ><input id="confirm" name="-confirm" type="number" min="1" aria-describedby="confirm-help" />
+  <small id="confirm-help">seconds after which the change is reverted unless you confirm it</small>
+</div>`;
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export const start = (route) => new Form(route);
@@ -50,6 +56,7 @@ class Form {
         summary,
         description,
         schema,
+        kind,
         previews: kind === "modify" || schema["x-previews"],
       };
       this.route.draw();
@@ -76,6 +83,7 @@ class Form {
     return {
       params,
       reason: data.get("-reason") || undefined,
+      confirm_within_s: Number(data.get("-confirm")) || undefined,
       not_before: toTimestamp(String(data.get("-time"))) || undefined,
     };
   }
@@ -114,8 +122,9 @@ class Form {
   }
 
   async runPreview() {
-    const [requestId, { params, reason }] = [this.requestId, await this.kwargs()];
-    const kwargs = { params, reason, dry_run: true, request_id: crypto.randomUUID(), wait_s: 20 };
+    const requestId = this.requestId;
+    const options = { dry_run: true, request_id: crypto.randomUUID(), wait_s: 20 };
+    const kwargs = { ...(await this.kwargs()), not_before: undefined, ...options };
     let result;
     do result = await call("job_exec", [this.title, kwargs]);
     while (result.result_name === "UNFINISHED");
@@ -125,13 +134,15 @@ class Form {
 
   async run() {
     const kwargs = await this.kwargs();
-    const pinsRevision = !kwargs.not_before && !this.job.schema["x-previews"];
+    const plan = this.preview?.result_plan?.plan;
+    // A cluster saves no plans until its upgrade is complete.
+    const pinsRevision = !plan && !kwargs.not_before && this.job.kind === "modify";
     const base_revision = pinsRevision ? this.preview?.result_plan?.base_revision : undefined;
     navigate(
       pageUrl(
         `jobs/${await call("job_start", [
           this.title,
-          { ...kwargs, base_revision, request_id: this.requestId },
+          { ...kwargs, plan, base_revision, request_id: this.requestId },
         ])}`,
       ),
     );
@@ -178,6 +189,7 @@ class Form {
           <label for="time">${withZone("Not before")}</label
           ><input id="time" name="-time" type="datetime-local" />
         </div>
+        ${this.job.kind === "modify" ? CONFIRM_FIELD : null}
       </details>`;
   }
 
@@ -192,7 +204,7 @@ class Form {
     return card(
       `Preview against revision ${plan.base_revision}`,
       html`${warnings.map((/** @type {string} */ text) => notice("doubtful", text))}
-        ${output ? renderValue(output) : diff(plan.diff)}
+        ${output ? renderValue(output) : plan.targets ? targetList(plan.targets) : diff(plan.diff)}
         <p>
           <button class="primary" @click=${() => this.attempt(() => this.run())}>Start</button>
         </p>`,
@@ -217,6 +229,13 @@ class Form {
             this.denial
               ? disabledButton(label, this.denial)
               : html`<button class=${this.preview ? "" : "primary"}>${label}</button>`
+          }
+          ${
+            this.job.kind === "act" && !this.job.previews && !this.denial
+              ? html`<button type="button" @click=${() => this.attempt(() => this.runPreview())}>
+                  Preview
+                </button>`
+              : null
           }
           <small role="status">${this.isBusy ? "Working …" : null}</small>
         </div>

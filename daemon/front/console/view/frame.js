@@ -4,12 +4,14 @@ import { pageUrl } from "../address.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { logOut, session } from "../session.js";
 import { formatDuration } from "./time.js";
+import { unconfirmedChanges } from "./unconfirmed.js";
 
 const SECTIONS = {
   "": "Overview",
   databases: "Databases",
   devices: "Devices",
   jobs: "Jobs",
+  schedules: "Schedules",
   config: "Configuration",
   history: "History",
   permits: "Permits",
@@ -66,7 +68,7 @@ export const frame = ({ section, content, error, isDisconnected, loadedAt }) => 
         ? disconnectedBanner(error, loadedAt)
         : html`<p class="notice bad" role="alert">${error.message}</p>`)
     }
-    ${content}
+    ${unconfirmedChanges} ${content}
     ${loadedAt || error || !session() ? null : html`<p class="dim" role="status">Loading …</p>`}
   </main>
 `;

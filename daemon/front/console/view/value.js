@@ -88,8 +88,20 @@ export const diff = (changes, before = "Before", after = "After") =>
     "Nothing changes.",
   );
 
+/** The targets of an action's plan. @param {any} targets */
+export const targetList = ({ nodes, devices, uses }) =>
+  definitionList({
+    Nodes: nodes.join(", ") || null,
+    Devices: devices.join(", ") || null,
+    Uses: Object.keys(uses).join(", ") || null,
+  });
+
 /** @type {Record<string, string>} */
-const REVERT_LABELS = { config_undo: "An undo.", config_rollback: "A rollback." };
+const REVERT_LABELS = {
+  config_undo: "An undo.",
+  config_rollback: "A rollback.",
+  config_revert: "A revert.",
+};
 
 /** The columns for `config_log`. @type {import("./widgets.js").Column[]} */
 export const LOG_COLUMNS = [

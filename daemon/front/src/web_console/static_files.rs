@@ -16,9 +16,10 @@ static FILES: &[(&str, &str)] = embedded! {
     "index.html" "icon.svg" "frame.css" "parts.css" "lib/lit-html.js"
     "address.js" "api.js" "main.js" "news.js" "session.js"
     "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/devices.js" "pages/job.js"
-    "pages/jobs.js" "pages/overview.js" "pages/permits.js" "pages/start.js" "pages/timeline.js"
+    "pages/jobs.js" "pages/overview.js" "pages/permits.js" "pages/schedules.js" "pages/start.js"
+    "pages/timeline.js"
     "view/field.js" "view/frame.js" "view/job-list.js" "view/json.js" "view/output.js"
-    "view/time.js" "view/value.js" "view/widgets.js"
+    "view/time.js" "view/unconfirmed.js" "view/value.js" "view/widgets.js"
 };
 
 /// Serves a static file. Paths outside `/console/files/` get `index.html`, which routes by URL on

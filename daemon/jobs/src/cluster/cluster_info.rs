@@ -5,6 +5,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,7 +17,9 @@ pub(crate) static JOB: Job = Job {
             (voter or learner), and `versions` gives each node's version if it is known. \
             `even_voters` is true if the number of voters is even. An even number tolerates \
             no more failures than one voter fewer, so use it only temporarily. \
-            `node_problems` lists the problems that the other nodes report about themselves.",
+            `node_problems` lists the problems that the other nodes report about themselves. \
+            `unconfirmed` lists the changes that wait for `config_confirm`, as `{job, name, user, \
+            paths, confirm_by, remaining_s}`.",
         everyone: true,
         ..JobDeclaration::READ
     },
@@ -58,5 +61,24 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "node_problems": problems,
         "versions": versions,
         "even_voters": voters.is_multiple_of(2),
+        "unconfirmed": unconfirmed_changes(&run),
     }))
+}
+
+/// The unconfirmed changes of the jobs that the caller may see.
+fn unconfirmed_changes(run: &Run) -> Vec<Value> {
+    let state = run.state();
+    let changes = state.unconfirmed.values();
+    let visible = changes.filter(|one| run.caller_as_viewer().can_see_job(&one.user, &one.job));
+    let row = |change: &UnconfirmedChange| {
+        json!({
+            "job": change.job,
+            "name": change.name,
+            "user": change.user,
+            "paths": Vec::from_iter(change.paths.iter().map(|changed| &changed.path)),
+            "confirm_by": change.confirm_by,
+            "remaining_s": change.remaining_us(run.clock().expiry_clock()).div_ceil(1_000_000),
+        })
+    };
+    visible.map(row).collect()
 }

@@ -29,6 +29,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
         locks: membership_checks::membership_lock,
+        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nid"),
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),

@@ -57,6 +57,7 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(900),
         locks,
+        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nid"),
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_remove(run)),

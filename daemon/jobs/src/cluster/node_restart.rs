@@ -51,6 +51,7 @@ pub(crate) static JOB: Job = Job {
         locks: membership_checks::membership_lock,
         precheck: |params| check_param_range(params, "timeout_s", 1..=3600),
         since_level: feature_level::FEEDS,
+        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_restart(run)),

@@ -13,6 +13,7 @@ pub mod config_schema_set;
 pub mod config_set;
 pub mod config_undo;
 pub mod config_wait;
+pub mod confirm_and_revert;
 pub mod general_settings;
 mod rollback_rules;
 mod rollback_writes;

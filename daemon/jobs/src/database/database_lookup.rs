@@ -5,6 +5,7 @@ use crate::error::check_param_range;
 use crate::{JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::agent_protocol::InstanceRole;
@@ -40,6 +41,11 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
     execution: JobDeclaration::ACT.execution,
     deadline_s: Some(7 * 86_400),
     precheck: |params| check_param_range(params, "timeout", 0..=TIMEOUT_MAX_S),
+    targets: |state, _, params| {
+        let database = find_database(state, params)?;
+        let targets = JobTargets::from_nodes(database.instance_nodes());
+        Ok(targets.using(state, &["databases", &database.name]))
+    },
     ..READ
 };
 

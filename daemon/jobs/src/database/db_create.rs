@@ -75,6 +75,13 @@ pub(crate) static JOB: Job = Job {
             creation_checks::check_database_name(state, params)?;
             data_volumes::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },
+        targets: |state, _, params| {
+            let mut targets = data_volumes::volume_targets(state, params, VOLUME_FIELDS)?;
+            if params.contains_key("nodes") {
+                targets.nodes = crate::node_selector::node_targets(state, params, "nodes")?.nodes;
+            }
+            Ok(targets)
+        },
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_create(run)),

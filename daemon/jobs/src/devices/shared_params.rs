@@ -5,6 +5,7 @@ use super::access_rights;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Param, ParamType, Params};
+use tiebeam_core::job_targets::JobTargets;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -59,6 +60,45 @@ pub(crate) fn selected_devices(
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
+/// The parameters that name a configuration entry which defines what a job does, with its section.
+const USED_ENTRIES: [(&str, &[&str]); 6] = [
+    ("program", &["programs"]),
+    ("tell", &["programs"]),
+    ("image", &["firmware", "images"]),
+    ("to", &["firmware", "images"]),
+    ("snapshot", &["firmware", "snapshots"]),
+    ("vcenter", &["vcenters"]),
+];
+
+/// The targets of a job that acts on the devices in the parameter `devices` or `device`.
+pub(crate) fn device_targets(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<JobTargets, RpcError> {
+    let mut targets = JobTargets::default();
+    if params.contains_key("devices") {
+        targets = device_targets_or_all(state, caller, params)?;
+    }
+    targets.devices.extend(params.get("device").and_then(Value::as_str).map(str::to_owned));
+    for (param, section) in USED_ENTRIES {
+        targets = targets.using(state, &[section, &[str_param(params, param)]].concat());
+    }
+    Ok(targets)
+}
+
+/// The targets of a job whose parameter `devices` defaults to all devices.
+pub(crate) fn device_targets_or_all(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<JobTargets, RpcError> {
+    let registry = access_rights::visible_registry(state, caller);
+    let names = DeviceSelectorResolver::new(&registry.devices)
+        .select_device_names(&device_selectors(params))?;
+    Ok(JobTargets { devices: names.into_iter().collect(), ..JobTargets::default() })
+}
+
 /// Refuses a call whose `devices` parameter has a selector that is unknown among the devices that
 /// the caller may see.
 pub(crate) fn check_device_selectors(
@@ -66,7 +106,5 @@ pub(crate) fn check_device_selectors(
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    DeviceSelectorResolver::new(&access_rights::visible_registry(state, caller).devices)
-        .select_device_names(&device_selectors(params))
-        .map(drop)
+    device_targets_or_all(state, caller, params).map(drop)
 }

@@ -32,7 +32,7 @@ pub(super) fn recommended_action_params(
     device: &str,
 ) -> Result<Option<(DeviceActionParams, Params)>, RpcError> {
     let Some(job) = &rule.job else { return Ok(None) };
-    let job = crate::find_job(job).filter(|job| job.declaration.supports_dry_run);
+    let job = crate::find_job(job).filter(|job| job.declaration.has_preview);
     let job = job
         .ok_or_else(|| RpcError::invalid("do", "give device_reboot, device_power or device_run"))?;
     let mut params = rule.with.clone();

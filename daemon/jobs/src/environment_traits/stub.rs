@@ -86,6 +86,7 @@ stub! {
         let clock_us = StubClock::cluster_time_us(self);
         ClusterAndWallTime { clock_us, wall: StubClock::now(self) }
     }
+    fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> { None }
     fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
 }
 

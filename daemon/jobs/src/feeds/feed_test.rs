@@ -4,6 +4,7 @@ use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, no_locks};
+use tiebeam_core::job_targets::JobTargets;
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
@@ -15,6 +16,10 @@ pub(crate) static JOB: Job = Job {
         description: "If delivery fails, the job fails with the receiver's response. The feed's \
             cursor does not move.",
         locks: no_locks,
+        targets: |state, _, params| {
+            let name = feed_config::feed_name_param(params);
+            Ok(JobTargets::default().using(state, &[tiebeam_core::feed_cursor::SECTION, name]))
+        },
         ..feed_config::DECLARATION
     },
     run: |run| {

@@ -77,7 +77,7 @@ pub(crate) static JOB: Job = Job {
                 "download missing files from the vendor (default: false)",
             ),
         ],
-        supports_dry_run: true,
+        has_preview: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
         state_check: |state, _, params| build_import_request(state, params).map(drop),
         ..update_options::ACT

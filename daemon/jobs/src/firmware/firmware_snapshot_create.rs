@@ -52,6 +52,7 @@ pub(crate) static JOB: Job = Job {
             ))
         },
         state_check: shared_params::check_device_selectors,
+        targets: crate::devices::shared_params::device_targets_or_all,
         ..update_options::ACT
     },
     run: |run| Box::pin(firmware_snapshot_create(run)),

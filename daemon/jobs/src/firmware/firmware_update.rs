@@ -12,10 +12,10 @@ use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::State;
-use tiebeam_core::device_action::{DAY_US, JobPermitsAndDeviceAction};
+use tiebeam_core::device_action::JobPermitsAndDeviceAction;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{State, saved_plans};
 use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
@@ -84,7 +84,7 @@ pub(crate) static JOB: Job = Job {
         precheck: check_param_combination,
         state_check: check_params_against_state,
         scope: Some(permit_scope_for_call),
-        supports_dry_run: true,
+        has_preview: true,
         deadline_s: Some(WEEK_S),
         ..update_options::ACT
     },
@@ -243,7 +243,7 @@ async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params)
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);
-    if age_us > Some(DAY_US.cast_signed()) {
+    if age_us > Some(saved_plans::LIFETIME_US.cast_signed()) {
         return Err(JobError::Conflict(format!(
             "the plan {id} is more than a day old; plan again"
         )));

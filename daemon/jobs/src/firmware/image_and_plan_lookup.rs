@@ -3,7 +3,7 @@
 
 use crate::devices::shared_params;
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::{JobError, Run};
+use crate::{JobError, Run, plan_lookup};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
-use tiebeam_proto::{Outcome, RpcError};
 
 /// The key under which an update records its plan.
 pub const PLAN_KEY: &str = "plan";
@@ -64,11 +64,7 @@ pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the record of job `id` if that job created a plan.
 pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
-    run.history().job_record(id).filter(|record| {
-        let has_planned =
-            record.result.result_output.as_ref().is_some_and(|all| all["next"].is_string());
-        &*record.name == "firmware_update" && record.outcome == Some(Outcome::Ok) && has_planned
-    })
+    plan_lookup::find_plan(run.history(), id).filter(|record| plan_lookup::is_firmware_plan(record))
 }
 
 /// Declines a change to an image that an unfinished job is going to write.

@@ -80,6 +80,7 @@ pub(crate) static JOB: Job = Job {
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
         precheck: check_params,
+        targets: crate::node_selector::active_node_targets,
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(command_run(run)),

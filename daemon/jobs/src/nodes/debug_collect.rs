@@ -45,6 +45,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(1800),
         always_recorded: true,
         precheck: check_params,
+        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(debug_collect(run)),

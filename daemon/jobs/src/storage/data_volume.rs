@@ -72,6 +72,7 @@ pub(crate) static CREATE: Job = Job {
         precheck: check_create_params,
         state_check: |state, _, params| check_volume_name(state, params),
         since_level: feature_level::DATABASES,
+        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(st_volume_create(run)),
@@ -88,6 +89,7 @@ pub(crate) static DELETE: Job = Job {
         kind: JobDeclaration::ACT.kind,
         execution: JobDeclaration::ACT.execution,
         deadline_s: JobDeclaration::ACT.deadline_s,
+        targets: |state, _, params| data_volumes::volume_targets(state, params, FIELDS),
         ..SINGLE_VOLUME
     },
     run: |run| Box::pin(st_volume_delete(run)),

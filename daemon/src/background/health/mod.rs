@@ -138,6 +138,24 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     for (feed, why) in engine.retry_errors.errors_of_kind("feed_stuck") {
         add("feed", format!("delivery of the feed {feed} has failed for an hour: {why}"));
     }
+    for job in engine.retry_errors.errors_of_kind("revert").keys() {
+        let remedy = "`tiebeam history` has the reason; remove the cause, or confirm the change";
+        add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
+    }
+    for why in engine.retry_errors.errors_of_kind("time_zone").values() {
+        add("time_zone", format!("{why}: install tzdata"));
+    }
+    // Every user sees the problems, so this one names no schedule.
+    match state.failing_schedule_count() {
+        0 => {}
+        1 => add("schedule", "the last run of a schedule did not end ok: see schedule_list".into()),
+        count => {
+            add(
+                "schedule",
+                format!("the last runs of {count} schedules did not end ok: see schedule_list"),
+            );
+        }
+    }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));

@@ -121,6 +121,17 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             "Calls that wait for a job",
             count(engine.wait_limits.waiting_call_count()),
         ),
+        (
+            "unconfirmed_changes",
+            "Changes that wait for a confirmation",
+            count(state.unconfirmed.len()),
+        ),
+        ("schedules", "Schedules, paused ones too", count(state.schedule_cursors.len())),
+        (
+            "schedules_failing",
+            "Schedules whose last run did not end ok",
+            count(state.failing_schedule_count()),
+        ),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),
         ("uptime_seconds", "Seconds since the daemon started", engine.started.elapsed().as_secs()),

@@ -227,6 +227,9 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
     if let Some(output) = output {
         json["result_output"] = output;
     }
+    if let Some(time) = json["result_plan"].get("confirm_by").cloned() {
+        json["result_confirm_by"] = time;
+    }
     Ok(json)
 }
 

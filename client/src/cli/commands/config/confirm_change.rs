@@ -14,16 +14,15 @@ use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
-/// A change that awaits confirmation.
-pub(super) struct UnconfirmedConfigChange<'a> {
+/// A change that is shown to the user before it is applied.
+pub(super) struct PreviewedConfigChange<'a> {
     /// The job that makes the change.
     pub job: &'a str,
     /// The path that changes.
     pub path: &'a str,
     /// The prompt.
     pub question: String,
-    /// The user's reason for the change, stored in the job's history record.
-    pub reason: Option<String>,
+    pub options: StartOptions,
     /// Skips the confirmation.
     pub yes: bool,
     /// The config revision that had last changed the path when the user read the old value. Set
@@ -31,7 +30,7 @@ pub(super) struct UnconfirmedConfigChange<'a> {
     pub base_revision: Option<Value>,
 }
 
-impl UnconfirmedConfigChange<'_> {
+impl PreviewedConfigChange<'_> {
     /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
     /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
     pub(super) fn confirm_and_run(
@@ -59,7 +58,7 @@ impl UnconfirmedConfigChange<'_> {
                 recheck_dry_run_diff(session, self.job, params(Value::Null), diff)?;
             }
         }
-        apply_change(session, self.job, params(expected), self.reason)
+        apply_change(session, self.job, params(expected), &self.options)
     }
 }
 
@@ -70,7 +69,7 @@ pub(super) fn confirm_and_apply(
     job: &str,
     params: Value,
     question: Option<&str>,
-    reason: Option<String>,
+    options: &StartOptions,
 ) -> Result<CliExitStatus, CliError> {
     if let Some(question) = question {
         let diff = dry_run_diff(session, job, params.clone())?;
@@ -79,7 +78,7 @@ pub(super) fn confirm_and_apply(
         }
         recheck_dry_run_diff(session, job, params.clone(), &diff)?;
     }
-    apply_change(session, job, params, reason)
+    apply_change(session, job, params, options)
 }
 
 /// The diff that a job would make.
@@ -99,10 +98,9 @@ fn apply_change(
     session: &mut CliSession,
     job: &str,
     params: Value,
-    reason: Option<String>,
+    options: &StartOptions,
 ) -> Result<CliExitStatus, CliError> {
-    let options = StartOptions { reason, ..StartOptions::default() };
-    let result = run_job(session, job, params, &options)?;
+    let result = run_job(session, job, params, options)?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
     Ok(CliExitStatus::Ok)

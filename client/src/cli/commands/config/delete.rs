@@ -1,6 +1,6 @@
 //! `tiebeam config delete`: deletes a path, after a preview.
 
-use super::confirm_change::UnconfirmedConfigChange;
+use super::confirm_change::PreviewedConfigChange;
 use super::params_without_nulls;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -13,9 +13,8 @@ pub struct ConfigDeleteCommand {
     /// The path to delete, e.g. app/web/port
     #[arg(value_name = "PATH")]
     path: String,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -23,11 +22,11 @@ pub struct ConfigDeleteCommand {
 
 impl ConfigDeleteCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let change = UnconfirmedConfigChange {
+        let change = PreviewedConfigChange {
             job: "config_delete",
             path: &self.path,
             question: format!("Delete {}?", self.path),
-            reason: self.reason,
+            options: self.options.into(),
             yes: self.yes,
             base_revision: None,
         };

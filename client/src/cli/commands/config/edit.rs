@@ -1,6 +1,6 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
-use super::confirm_change::{UnconfirmedConfigChange, last_change_revision};
+use super::confirm_change::{PreviewedConfigChange, last_change_revision};
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -23,9 +23,8 @@ pub struct ConfigEditCommand {
     /// The path to edit, e.g. app/web (default: all of `app`)
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
 }
 
 impl ConfigEditCommand {
@@ -45,11 +44,11 @@ impl ConfigEditCommand {
         let value: Value = yaml::from_str(&after)
             .map_err(|error| CliError::usage_with_hint(error.to_string(), &file_hint))?;
         session.print_warnings(super::ambiguous_number_warnings(&after));
-        let change = UnconfirmedConfigChange {
+        let change = PreviewedConfigChange {
             job: "config_set",
             path: &self.path,
             question: format!("Put this in place of {}?", self.path),
-            reason: self.reason,
+            options: self.options.into(),
             yes: false,
             base_revision,
         };

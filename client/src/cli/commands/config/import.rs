@@ -1,6 +1,6 @@
 //! `tiebeam config import`: merges a file below `app`, after a preview.
 
-use super::confirm_change::UnconfirmedConfigChange;
+use super::confirm_change::PreviewedConfigChange;
 use super::params_without_nulls;
 use crate::cli::args::file_placeholders::{ArgumentFileReader, CachingArgumentFileReader};
 use crate::cli::output::cli_error::CliError;
@@ -25,9 +25,8 @@ pub struct ConfigImportCommand {
     /// Merge the whole file at this path, e.g. app/web, instead of only its `app` section
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -46,11 +45,11 @@ impl ConfigImportCommand {
         }
         // Send `nulls` only when needed, because an older master does not know this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
-        let change = UnconfirmedConfigChange {
+        let change = PreviewedConfigChange {
             job: "config_merge",
             path: &path,
             question: format!("Merge this into {path}?"),
-            reason: self.reason,
+            options: self.options.into(),
             yes: self.yes,
             base_revision: None,
         };

@@ -14,6 +14,7 @@ pub mod undo;
 
 use super::result_printer;
 use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
@@ -21,6 +22,7 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::session::CliSession;
 use crate::{Error, StartOptions};
 use serde_json::{Map, Value};
+use std::time::Duration;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
 /// Show or change the configuration, and show its history
@@ -48,6 +50,23 @@ enum ConfigSubcommand {
     Import(import::ConfigImportCommand),
 }
 
+/// The options of every subcommand that writes.
+#[derive(clap::Args, Clone, Debug)]
+struct ChangeOptions {
+    /// The reason, which is kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
+    #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+    confirm_within: Option<Duration>,
+}
+
+impl From<ChangeOptions> for StartOptions {
+    fn from(ChangeOptions { reason, confirm_within }: ChangeOptions) -> StartOptions {
+        StartOptions { reason, confirm_within, ..StartOptions::default() }
+    }
+}
+
 impl RunnableSubcommand for ConfigCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
@@ -66,7 +85,7 @@ impl RunnableSubcommand for ConfigCommand {
 }
 
 /// Runs a job and prints its warnings on standard error. Any outcome other than ok is an error.
-fn run_job(
+pub(super) fn run_job(
     session: &mut CliSession,
     job: &str,
     params: Value,

@@ -22,9 +22,8 @@ pub struct ConfigRollbackCommand {
     /// Restore only this path
     #[arg(value_name = "PATH")]
     path: Option<String>,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -35,6 +34,6 @@ impl ConfigRollbackCommand {
         let params =
             params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
-        confirm_and_apply(session, "config_rollback", params, question, self.reason)
+        confirm_and_apply(session, "config_rollback", params, question, &self.options.into())
     }
 }

@@ -30,9 +30,8 @@ pub struct ConfigSetCommand {
     /// Set it only if its last change was in this revision, or with 0 only if it does not exist
     #[arg(long, value_name = "NUMBER")]
     expect_revision: Option<u64>,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
     /// Only show the diff
     #[arg(long)]
     dry_run: bool,
@@ -55,8 +54,7 @@ impl ConfigSetCommand {
         // Set `value` directly, because null is a valid value and `params_without_nulls` drops
         // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
-        let options =
-            StartOptions { reason: self.reason, dry_run: self.dry_run, ..StartOptions::default() };
+        let options = StartOptions { dry_run: self.dry_run, ..self.options.into() };
         let result = run_job(session, "config_set", params, &options)?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
         if !self.dry_run {

@@ -18,9 +18,8 @@ pub struct ConfigUndoCommand {
     /// The job that made the change, 11.982, or its revision, 41
     #[arg(value_name = "JOB|REVISION")]
     change: String,
-    /// The reason, which is kept in the record
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    #[command(flatten)]
+    options: super::ChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -34,7 +33,7 @@ impl ConfigUndoCommand {
         };
         let question = (!self.yes).then_some("Take it back?");
         let params = params_without_nulls([("revision", json!(revision))]);
-        confirm_and_apply(session, "config_undo", params, question, self.reason)
+        confirm_and_apply(session, "config_undo", params, question, &self.options.into())
     }
 }
 

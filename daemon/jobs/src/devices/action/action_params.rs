@@ -51,9 +51,10 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     locks: device_action_locks,
     precheck: |params| DeviceActionParams::parse(params).map(drop),
     state_check: check_devices_support_action,
-    supports_dry_run: true,
+    has_preview: true,
     deadline_s: Some(DURATION_MAX_S),
     since_level: feature_level::ACTS,
+    targets: shared_params::device_targets,
     ..JobDeclaration::ACT
 };
 

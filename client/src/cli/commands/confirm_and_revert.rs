@@ -1,0 +1,67 @@
+//! `tiebeam confirm` and `tiebeam revert`: keep or take back a change that was made with
+//! `--confirm-within`.
+
+use super::config::set::render_change_diff;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::OutputSettings;
+use crate::cli::session::CliSession;
+use serde_json::json;
+use tiebeam_proto::ResultObject;
+
+#[derive(clap::Args, Clone, Debug)]
+struct UnconfirmedJobArgs {
+    /// The job that made the change; `tiebeam status` lists those that wait
+    #[arg(value_name = "ID")]
+    job: String,
+    /// Why this is done; kept in the job's record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl UnconfirmedJobArgs {
+    fn run(self, name: &str, session: &mut CliSession) -> Result<ResultObject, CliError> {
+        let options = StartOptions { reason: self.reason, ..StartOptions::default() };
+        super::config::run_job(session, name, json!({"job_id": self.job}), &options)
+    }
+}
+
+/// Keep a change that was made with --confirm-within
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "confirm")]
+pub struct ConfirmCommand {
+    #[command(flatten)]
+    change: UnconfirmedJobArgs,
+}
+
+impl RunnableSubcommand for ConfirmCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let text = render_confirmation(&self.change.job, &session.screen);
+        self.change.run("config_confirm", session)?;
+        session.print_result(&text)?;
+        Ok(CliExitStatus::Ok)
+    }
+}
+
+/// Renders the id of the job whose change is kept.
+pub fn render_confirmation(job: &str, screen: &OutputSettings) -> String {
+    screen.render_value(&json!({"confirmed": job}))
+}
+
+/// Take back a change that waits for its confirmation, and print the diff
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "revert")]
+pub struct RevertCommand {
+    #[command(flatten)]
+    change: UnconfirmedJobArgs,
+}
+
+impl RunnableSubcommand for RevertCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let result = self.change.run("config_revert", session)?;
+        session.print_result(&render_change_diff(&result, &session.screen))?;
+        Ok(CliExitStatus::Ok)
+    }
+}

@@ -1,0 +1,29 @@
+//! The targets of a job that acts on the outside. A saved plan of such a job binds them.
+
+use crate::config_path::path;
+use crate::replicated_state::State;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTargets {
+    pub nodes: Vec<u32>,
+    pub devices: Vec<String>,
+    /// The revision of each configuration entry that defines what the job does, by path.
+    pub uses: BTreeMap<String, u64>,
+}
+
+impl JobTargets {
+    pub fn from_nodes(nodes: impl IntoIterator<Item = u32>) -> JobTargets {
+        JobTargets { nodes: nodes.into_iter().collect(), ..JobTargets::default() }
+    }
+
+    /// Adds the configuration entry with these path segments to `uses`, if it exists.
+    #[must_use]
+    pub fn using(mut self, state: &State, segments: &[&str]) -> JobTargets {
+        if let Some(entry) = state.config.get_by_segments(segments) {
+            self.uses.insert(path(segments).as_str().to_owned(), entry.revision());
+        }
+        self
+    }
+}

@@ -1,0 +1,186 @@
+//! Saved plans. A plan is the record of a dry run, and its id is that job's id.
+//!
+//! State keeps only what apply needs to let one job use a plan. The diff or the targets stay in the
+//! record, and the master copies their fingerprint into the submission that applies the plan.
+
+use crate::config_path::ConfigPath;
+use crate::job_targets::JobTargets;
+use crate::live_job::{Job, parse_job_id};
+use crate::raft_proposal::JobSubmission;
+use crate::replicated_state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::{ErrorCode, RpcError, canonical};
+
+/// A plan can be applied for 24 hours.
+pub const LIFETIME_US: u64 = crate::device_action::DAY_US;
+/// A user has this many plans at most. The oldest one is dropped first.
+pub const PLANS_PER_USER_MAX: usize = 1_000;
+
+/// Fields that a job generates anew in each run, as a section and a key of its entries.
+const GENERATED_FIELDS: [(&str, &str); 1] = [(crate::feed_cursor::SECTION, "after")];
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedPlan {
+    pub user: Arc<str>,
+    pub call_digest: String,
+    /// The expiry in cluster time.
+    pub expires_us: u64,
+    /// The expiry by the wall clock, unless that clock was suspect.
+    pub until: Option<Time>,
+    /// The id of the job that applied the plan.
+    pub used_by: Option<String>,
+}
+
+/// The plan that a submission applies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanToApply {
+    pub id: String,
+    pub expected: PlanFingerprint,
+}
+
+/// A digest for each changed path or target, so that a comparison can name what differs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanFingerprint(BTreeMap<String, String>);
+
+impl PlanFingerprint {
+    pub fn of_diff(changes: &[Change]) -> PlanFingerprint {
+        let entry = |change: &Change| {
+            let at = ConfigPath::from_unchecked(&change.path);
+            let value = change.value.as_ref().map(|value| without_generated_values(&at, value));
+            let digest = canonical::digest(&json!([change.op, change.old, value]));
+            (change.path.clone(), canonical::hex(&digest[..16]))
+        };
+        PlanFingerprint(changes.iter().map(entry).collect())
+    }
+
+    pub fn of_targets(targets: &JobTargets) -> PlanFingerprint {
+        let nodes = targets.nodes.iter().map(|node| format!("node {node}"));
+        let devices = targets.devices.iter().map(|device| format!("device {device}"));
+        let names = nodes.chain(devices).map(|name| (name, String::new()));
+        let uses = targets.uses.iter().map(|(path, revision)| (path.clone(), revision.to_string()));
+        PlanFingerprint(names.chain(uses).collect())
+    }
+
+    /// The fingerprint of a dry run's record. `None` if the record is no saved plan.
+    pub fn of_record(record: &JobRecord) -> Option<PlanFingerprint> {
+        let plan = record.result.result_plan.as_ref().filter(|plan| plan["plan"] == *record.job)?;
+        match plan.get("targets") {
+            Some(targets) => Some(Self::of_targets(&JobTargets::deserialize(targets).ok()?)),
+            None => Some(Self::of_diff(&Vec::deserialize(&plan["diff"]).ok()?)),
+        }
+    }
+}
+
+/// Replaces the values that differ between two runs of one call. These are the generated fields,
+/// and the commitments of secrets, which are salted.
+fn without_generated_values(at: &ConfigPath, value: &Value) -> Value {
+    let is_generated = |(section, key): &(&str, &str)| {
+        at.section() == *section && at.depth() == 3 && at.segments().last().as_deref() == Some(key)
+    };
+    if is_concealed(value) || GENERATED_FIELDS.iter().any(is_generated) {
+        return Value::Null;
+    }
+    let Value::Object(members) = value else { return value.clone() };
+    let member = |(name, value): (&String, &Value)| {
+        (name.clone(), without_generated_values(&at.child(name), value))
+    };
+    Value::Object(members.iter().map(member).collect())
+}
+
+/// Whether a value of a record stands for a secret.
+pub fn is_concealed(value: &Value) -> bool {
+    let only = value.as_object().filter(|members| members.len() == 1);
+    let text = only.and_then(|members| members.get("secret")?.as_str());
+    text.is_some_and(|text| text == "withheld" || text.starts_with("sha256:"))
+}
+
+impl PlanToApply {
+    /// Checks that the job would do what the plan showed.
+    ///
+    /// # Errors
+    /// The message for the outcome `conflict`, which names the first path or target that differs.
+    pub fn check_unchanged(&self, current: &PlanFingerprint) -> Result<(), String> {
+        let expected = &self.expected.0;
+        let current = &current.0;
+        let differs = |name: &&String| expected.get(*name) != current.get(*name);
+        let Some(name) = expected.keys().chain(current.keys()).find(differs) else { return Ok(()) };
+        let difference = match (expected.contains_key(name), current.contains_key(name)) {
+            (true, true) => format!("{name} has changed"),
+            (true, false) => format!("{name} is no longer affected"),
+            (false, _) => format!("{name} would be affected too"),
+        };
+        Err(format!("the plan {} is stale: {difference}; nothing was done, so plan again", self.id))
+    }
+}
+
+/// The error for a plan that is unknown, has expired, or is another user's. All look the same.
+pub fn unknown_plan_error(id: &str) -> RpcError {
+    RpcError::new(ErrorCode::UnknownJobId, format!("you have no plan {id}"))
+        .field("plan")
+        .hint("a plan is the id of your own dry run that ended ok, and lasts 24 hours")
+}
+
+/// The error for a call that is not the one that was planned.
+pub fn other_call_error(id: &str, difference: &str) -> RpcError {
+    RpcError::new(ErrorCode::Conflict, format!("the plan {id} is for {difference}"))
+        .field("plan")
+        .hint("give only the job's name and its secret parameters, or plan again")
+}
+
+impl State {
+    /// Checks that the submission may use the plan that it names.
+    pub(crate) fn check_plan_usable(&self, submission: &JobSubmission) -> Result<(), RpcError> {
+        let Some(controls) = &submission.controls else { return Ok(()) };
+        let Some(PlanToApply { id, .. }) = &controls.plan else { return Ok(()) };
+        let saved = parse_job_id(id).and_then(|(_, sequence)| self.plans.get(&sequence));
+        let saved = saved.filter(|plan| plan.user == submission.user && self.is_plan_valid(plan));
+        let saved = saved.ok_or_else(|| unknown_plan_error(id))?;
+        if let Some(job) = &saved.used_by {
+            let text = format!("the plan {id} was already used by job {job}");
+            return Err(RpcError::new(ErrorCode::Conflict, text).field("plan").hint("plan again"));
+        }
+        if controls.call_digest.as_ref() != Some(&saved.call_digest) {
+            return Err(other_call_error(id, "other parameters or another `confirm_within_s`"));
+        }
+        Ok(())
+    }
+
+    fn is_plan_valid(&self, plan: &SavedPlan) -> bool {
+        self.last_entry_time().is_before_expiry(plan.expires_us, plan.until)
+    }
+
+    /// Marks the plan that a new job applies as used, and names it in the job's record.
+    pub(crate) fn use_plan(&mut self, job: &mut Job) {
+        let Some(id) = job.plan_to_apply().map(|plan| plan.id.clone()) else { return };
+        let saved = parse_job_id(&id).and_then(|(_, sequence)| self.plans.get_mut(&sequence));
+        if let Some(saved) = saved {
+            saved.used_by = Some(job.record.job.to_string());
+        }
+        job.add_to_result_plan("plan", json!(id));
+    }
+
+    /// Saves a dry run that ended ok. Expired plans and the user's oldest ones are dropped.
+    pub(crate) fn save_plan(&mut self, job: &mut Job, call_digest: String) {
+        let user = job.record.user.clone();
+        let own = self.plans.iter().rev().filter(|(_, plan)| plan.user == user);
+        let surplus = own.skip(PLANS_PER_USER_MAX - 1);
+        let expired = self.plans.iter().filter(|(_, plan)| !self.is_plan_valid(plan));
+        for sequence in Vec::from_iter(surplus.chain(expired).map(|(sequence, _)| *sequence)) {
+            self.plans.remove(&sequence);
+        }
+        let plan = SavedPlan {
+            user,
+            call_digest,
+            expires_us: self.clock_us.saturating_add(LIFETIME_US),
+            until: self.wall_clock_expiry(LIFETIME_US),
+            used_by: None,
+        };
+        self.plans.insert(job.sequence, plan);
+        job.add_to_result_plan("plan", json!(job.record.job));
+    }
+}

@@ -1,0 +1,153 @@
+//! The progress of each schedule, which gives a due time at most one job.
+//!
+//! The master computes due times, because apply knows no time zones. A run names the cursor from
+//! which its due time was computed, and apply takes the run only if the cursor is still there. This
+//! compare-and-swap holds whichever master dies.
+
+use crate::config_tree::ConfigTree;
+use crate::replicated_state::State;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::time::Time;
+
+/// The configuration section that defines the schedules.
+pub const SECTION: &str = "schedules";
+/// A run's reason is this text, followed by the schedule's name.
+pub const REASON_PREFIX: &str = "schedule ";
+/// A clock that is set back by more than this was corrected, as in Vixie cron.
+const CLOCK_CORRECTION_US: i64 = 3 * 3_600 * 1_000_000;
+
+/// The cursors by the names of their schedules.
+pub type ScheduleCursors = OrdMap<Arc<str>, ScheduleCursor>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleCursor {
+    /// Only due times after this time get a job.
+    pub after: Time,
+    pub last: Option<LastScheduledRun>,
+    /// The id of the newest run that was not declined.
+    pub last_started: Option<Arc<str>>,
+    /// Whether the newest run that has ended did not end ok.
+    pub is_failing: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastScheduledRun {
+    pub job: Arc<str>,
+    pub due: Time,
+    /// `None` until the job has ended.
+    pub outcome: Option<Outcome>,
+}
+
+/// The master's claim of one due time of a schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledRun {
+    pub schedule: Arc<str>,
+    /// The revision of the schedule's entry that the master read.
+    pub revision: u64,
+    /// The cursor that the master read.
+    pub after: Time,
+    pub due: Time,
+    /// The reason why the master could not admit the job. The run then ends as declined.
+    pub refusal: Option<String>,
+}
+
+/// Moves the cursors that are far ahead of the entry's wall clock back to that clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RewindSchedulesProposal {}
+
+/// Whether the clock was corrected since a cursor was set to `after`.
+pub fn was_clock_corrected(after: Time, now: Time) -> bool {
+    after.0.saturating_sub(now.0) > CLOCK_CORRECTION_US
+}
+
+impl State {
+    /// The number of schedules that are not paused, and whose last run did not end ok.
+    pub fn failing_schedule_count(&self) -> usize {
+        let is_paused = |name: &str| {
+            let entry = self.config.get_by_segments(&[SECTION, name]);
+            entry.and_then(|entry| entry.leaf_child_value("paused")?.as_bool()) == Some(true)
+        };
+        let failing = self.schedule_cursors.iter().filter(|(_, cursor)| cursor.is_failing);
+        failing.filter(|(name, _)| !is_paused(name)).count()
+    }
+
+    /// Whether the schedule and its cursor are as the master read them.
+    pub(crate) fn is_run_current(&self, run: &ScheduledRun) -> bool {
+        let entry = self.config.get_by_segments(&[SECTION, &run.schedule]);
+        let cursor = self.schedule_cursors.get(&run.schedule);
+        entry.is_some_and(|entry| entry.revision() == run.revision)
+            && cursor.is_some_and(|cursor| cursor.after == run.after)
+    }
+
+    /// Advances the cursor to the run's due time.
+    ///
+    /// # Errors
+    /// The reason to decline the job. The due time is used all the same.
+    pub(crate) fn claim_due_time(
+        &mut self,
+        run: &ScheduledRun,
+        job: &Arc<str>,
+    ) -> Result<(), String> {
+        let mut cursor = self.schedule_cursors.get(&run.schedule).cloned().unwrap_or_default();
+        let previous = cursor.last_started.as_ref().and_then(|id| self.live_job(id));
+        let overlap = previous.filter(|job| !job.has_ended()).map(|job| {
+            format!("the schedule's last run, job {}, has not ended yet", job.record.job)
+        });
+        let refusal = run.refusal.clone().or(overlap);
+        cursor.after = run.due;
+        cursor.last = Some(LastScheduledRun { job: job.clone(), due: run.due, outcome: None });
+        if refusal.is_none() {
+            cursor.last_started = Some(job.clone());
+        }
+        self.schedule_cursors.insert(run.schedule.clone(), cursor);
+        refusal.map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn record_run_outcome(&mut self, record: &JobRecord) {
+        let name = record.reason.as_deref().and_then(|reason| reason.strip_prefix(REASON_PREFIX));
+        let Some(cursor) = name.and_then(|name| self.schedule_cursors.get_mut(name)) else {
+            return;
+        };
+        if let Some(last) = cursor.last.as_mut().filter(|last| last.job == record.job) {
+            last.outcome = record.outcome;
+            cursor.is_failing = record.outcome != Some(Outcome::Ok);
+        }
+    }
+
+    /// Lets each schedule that differs from the one in `before` count from now.
+    pub(crate) fn restart_changed_schedules(&mut self, before: &ConfigTree) {
+        let empty = ConfigTree::new();
+        let section =
+            |tree: &ConfigTree| tree.get_by_segments(&[SECTION]).unwrap_or(empty.root()).clone();
+        let old = section(before);
+        let new = section(&self.config);
+        let Some((old, new)) = old.as_map().zip(new.as_map()) else { return };
+        for (name, old, new) in old.changed_children(new) {
+            let previous = self.schedule_cursors.remove(&name).unwrap_or_default();
+            let Some(new) = new else { continue };
+            // A new owner must not see the runs of the former one.
+            let same_owner =
+                old.is_some_and(|old| old.string_field("user") == new.string_field("user"));
+            let cursor = ScheduleCursor {
+                after: previous.after.max(self.wall),
+                last: previous.last.filter(|_| same_owner),
+                last_started: previous.last_started,
+                is_failing: false,
+            };
+            self.schedule_cursors.insert(name, cursor);
+        }
+    }
+
+    pub(crate) fn rewind_schedules(&mut self) {
+        let now = self.wall;
+        let rewind = |(name, cursor): (Arc<str>, ScheduleCursor)| {
+            let after = if was_clock_corrected(cursor.after, now) { now } else { cursor.after };
+            (name, ScheduleCursor { after, ..cursor })
+        };
+        self.schedule_cursors = self.schedule_cursors.clone().into_iter().map(rewind).collect();
+    }
+}

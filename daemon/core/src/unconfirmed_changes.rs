@@ -1,0 +1,127 @@
+//! Changes that are reverted unless somebody confirms them in time (commit-confirmed).
+//!
+//! State keeps the old values with their secrets still sealed. So a revert brings back a secret,
+//! which the history cannot do.
+
+use crate::config_path::ConfigPath;
+use crate::config_transaction::contains_sealed_key;
+use crate::config_tree::{ConfigTree, Hash};
+use crate::credential_expiry::ClusterAndWallTime;
+use crate::live_job::{Job, parse_job_id};
+use crate::replicated_state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_proto::record::Change;
+use tiebeam_proto::time::Time;
+
+/// The limit of `confirm_within_s`.
+pub const CONFIRM_WITHIN_MAX_S: u64 = 86_400;
+/// This many changes can wait for a confirmation.
+pub const UNCONFIRMED_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UnconfirmedChange {
+    /// The id of the job that made the change.
+    pub job: Arc<str>,
+    /// The name of that job.
+    pub name: Arc<str>,
+    pub user: Arc<str>,
+    /// The deadline in cluster time.
+    pub deadline_us: u64,
+    /// The deadline by the wall clock.
+    pub confirm_by: Time,
+    /// Whether `confirm_by` is only for display, because a wall clock was suspect.
+    pub is_clock_suspect: bool,
+    pub paths: Vec<UnconfirmedPath>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UnconfirmedPath {
+    pub path: String,
+    pub old: PreviousValue,
+    /// The hash of what the change wrote. `None` if it removed the path.
+    pub written: Option<Hash>,
+}
+
+/// An `Option<Value>` cannot serve here, because JSON stores `Some(null)` and `None` alike.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PreviousValue {
+    Absent,
+    Sealed(Value),
+}
+
+impl UnconfirmedChange {
+    /// The time until the revert. Cluster time stops while a cluster is off, so the earlier of both
+    /// clocks counts.
+    pub fn remaining_us(&self, now: ClusterAndWallTime) -> u64 {
+        let by_cluster_time = self.deadline_us.saturating_sub(now.clock_us);
+        if self.is_clock_suspect {
+            return by_cluster_time;
+        }
+        let by_wall_clock = self.confirm_by.0.saturating_sub(now.wall.0);
+        by_cluster_time.min(u64::try_from(by_wall_clock).unwrap_or(0))
+    }
+
+    pub(crate) fn has_old_secrets(&self) -> bool {
+        let has_secret = |path: &UnconfirmedPath| match &path.old {
+            PreviousValue::Sealed(value) => contains_sealed_key(value),
+            PreviousValue::Absent => false,
+        };
+        self.paths.iter().any(has_secret)
+    }
+
+    pub(crate) fn overlaps(&self, other: &ConfigPath) -> bool {
+        self.paths.iter().any(|own| {
+            let own = ConfigPath::from_unchecked(&own.path);
+            own.covers(other) || other.covers(&own)
+        })
+    }
+}
+
+/// The message for a job id that has no unconfirmed change.
+pub fn not_pending_message(job: &str) -> String {
+    format!(
+        "job {job} has no change of yours that waits for a confirmation; it may be confirmed or \
+         reverted already, and cluster_info lists those that wait"
+    )
+}
+
+impl State {
+    /// The unconfirmed change of the job with this id.
+    pub fn unconfirmed_change(&self, job: &str) -> Option<&UnconfirmedChange> {
+        let (_, sequence) = parse_job_id(job)?;
+        self.unconfirmed.get(&sequence).filter(|change| *change.job == *job)
+    }
+
+    /// Starts the countdown of a change. Call it before `config` replaces the configuration.
+    pub(crate) fn add_unconfirmed_change(
+        &mut self,
+        job: &mut Job,
+        within_s: u64,
+        (config, changes): (&ConfigTree, &[Change]),
+    ) {
+        let path = |change: &Change| {
+            let at = ConfigPath::from_unchecked(&change.path);
+            let old = self.config.get(&at).map(|node| node.to_sealed_value());
+            UnconfirmedPath {
+                path: change.path.clone(),
+                old: old.map_or(PreviousValue::Absent, PreviousValue::Sealed),
+                written: config.get(&at).map(|node| node.hash()),
+            }
+        };
+        let within_us = within_s.saturating_mul(1_000_000);
+        let change = UnconfirmedChange {
+            job: job.record.job.clone(),
+            name: job.record.name.clone(),
+            user: job.record.user.clone(),
+            deadline_us: self.clock_us.saturating_add(within_us),
+            confirm_by: Time(self.wall.0.saturating_add_unsigned(within_us)),
+            is_clock_suspect: self.wall_clock_expiry(within_us).is_none(),
+            paths: changes.iter().map(path).collect(),
+        };
+        job.add_to_result_plan("confirm_by", json!(change.confirm_by));
+        self.unconfirmed.insert(job.sequence, change);
+    }
+}

@@ -1,0 +1,92 @@
+//! `config_confirm` and `config_revert`: keep or take back a change that was made with
+//! `confirm_within_s`.
+
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::unconfirmed_changes::{
+    PreviousValue, UnconfirmedChange, UnconfirmedPath, not_pending_message,
+};
+use tiebeam_core::{ConfigPath, feature_level};
+
+/// Every user may call these jobs, because a change may have taken its own user's rights away.
+const DECLARATION: JobDeclaration = JobDeclaration {
+    group: "configuration",
+    params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],
+    everyone: true,
+    examples: &[r#"{"job_id": "11.60"}"#],
+    since_level: feature_level::CHANGE_CONTROL,
+    ..JobDeclaration::MODIFY
+};
+
+pub(crate) static CONFIRM: Job = Job {
+    declaration: JobDeclaration {
+        name: "config_confirm",
+        summary: "Keep a change that was made with `confirm_within_s`",
+        description: "Only the change's user and `exaadm` can confirm it. The job fails if the \
+            change is already confirmed or reverted.",
+        ..DECLARATION
+    },
+    run: |run| Box::pin(async move { resolve_change(&run).map(|_| Value::Null) }),
+};
+
+pub(crate) static REVERT: Job = Job {
+    declaration: JobDeclaration {
+        name: "config_revert",
+        summary: "Take back a change that waits for its confirmation",
+        description: "Makes a new revision with the old values, including secrets. Only the \
+            change's user and `exaadm` can revert it, and the master does so when the time is \
+            over. A path that has changed since is left as it is, with a warning. Returns the \
+            diff.",
+        locks: |state, params| {
+            let paths = state.unconfirmed_change(job_id(params)).into_iter().flat_map(|c| &c.paths);
+            paths.map(|changed| JobPathLock::write(&changed.path)).collect()
+        },
+        ..DECLARATION
+    },
+    run: |run| Box::pin(config_revert(run)),
+};
+
+fn job_id(params: &Params) -> &str {
+    params.get("job_id").and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Ends the countdown. Apply takes only the first of two jobs that do this for one change.
+fn resolve_change(run: &Run) -> Result<UnconfirmedChange, JobError> {
+    let state = run.state();
+    let id = job_id(run.params());
+    let is_allowed = |change: &&UnconfirmedChange| {
+        state.can_cancel_any_job(run.caller()) || run.caller_as_viewer().owns_job(&change.user, id)
+    };
+    let change = state.unconfirmed_change(id).filter(is_allowed);
+    let change = change.ok_or_else(|| JobError::Failed(not_pending_message(id)))?;
+    run.add_state_write(PlannedStateWrite::ResolveUnconfirmed { job: id.to_owned() });
+    Ok(change.clone())
+}
+
+async fn config_revert(run: Run) -> Result<Value, JobError> {
+    for changed in resolve_change(&run)?.paths {
+        let at = ConfigPath::from_unchecked(&changed.path);
+        if !is_as_written(&run, &at, &changed) {
+            run.warn(format!("{at} has changed since, and is left as it is"));
+            continue;
+        }
+        match changed.old {
+            PreviousValue::Absent => run.remove_config(&at)?,
+            PreviousValue::Sealed(value) => run.set_config(&at, value)?,
+        }
+    }
+    Ok(json!(run.config_changes()))
+}
+
+/// Whether the path is as the change left it. A removed path whose parent is gone is not, because
+/// restoring it would create a fragment of that parent.
+fn is_as_written(run: &Run, at: &ConfigPath, changed: &UnconfirmedPath) -> bool {
+    run.last_change_revision(at);
+    let config = &run.state().config;
+    let ancestors = at.segments().take(at.depth().saturating_sub(1));
+    let parent = ancestors.fold(ConfigPath::root(), |parent, name| parent.child(&name));
+    config.get(at).map(|node| node.hash()) == changed.written && config.get(&parent).is_some()
+}

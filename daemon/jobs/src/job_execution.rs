@@ -1,0 +1,50 @@
+//! Calls a job's function, with the rules for dry runs and saved plans that all acts share.
+
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::feature_level;
+use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::saved_plans::PlanFingerprint;
+use tiebeam_proto::Kind;
+
+/// Runs the job, and returns its outcome and the changes that it would make.
+pub async fn run_job_to_result(job: &Job, run: Run, dry_run: bool) -> JobPlan {
+    let saves_targets = dry_run
+        && job.declaration.kind == Kind::Act
+        && run.state().feature_level >= feature_level::CHANGE_CONTROL;
+    if !saves_targets {
+        let result = match check_planned_targets(job, &run) {
+            Ok(()) => (job.run)(run.clone()).await,
+            Err(error) => Err(error),
+        };
+        return run.into_plan(result, dry_run);
+    }
+    let targets = resolve_targets(job, &run);
+    let result = match &targets {
+        Ok(_) if job.declaration.has_preview => (job.run)(run.clone()).await,
+        Ok(_) => Ok(Value::Null),
+        Err(error) => Err(error.clone()),
+    };
+    let mut plan = run.into_plan(result, dry_run);
+    if let (Some(preview), Ok(targets)) = (&mut plan.dry_run, targets) {
+        preview["targets"] = json!(targets);
+    }
+    plan
+}
+
+fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
+    Ok((job.declaration.targets)(&run.state(), run.principal(), run.params())?)
+}
+
+/// Checks that an act which applies a plan still has the planned targets. A rerun of an act that
+/// has begun is not checked, because a conflict says that nothing was done.
+fn check_planned_targets(job: &Job, run: &Run) -> Result<(), JobError> {
+    let Some(live) = run.world().own_job() else { return Ok(()) };
+    let has_begun = !live.commands.is_empty() || !live.recorded.is_empty();
+    let plan = live.plan_to_apply().filter(|_| job.declaration.kind == Kind::Act && !has_begun);
+    let Some(plan) = plan else { return Ok(()) };
+    let targets = resolve_targets(job, run)
+        .map_err(|why| JobError::Conflict(format!("the plan {} is stale: {why}", plan.id)))?;
+    plan.check_unchanged(&PlanFingerprint::of_targets(&targets)).map_err(JobError::Conflict)
+}

@@ -1,0 +1,99 @@
+//! Parses a cron pattern, and computes its due times in a time zone.
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use serde_json::Value;
+use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::error::shown;
+use tiebeam_proto::time::Time;
+
+const UTC: &str = "UTC";
+const PATTERN_BYTES_MAX: usize = 256;
+/// A pattern is tried from 2026 on to see whether it ever comes.
+const TRIAL_START: Time = Time(1_767_225_600_000_000);
+
+pub(super) const CRON: Param = Param::mandatory(
+    "cron",
+    ParamType::Line,
+    "minute, hour, day, month and weekday, such as '30 2 * * *'; six fields begin with the \
+        second; or @hourly, @daily, @weekly, @monthly, @yearly",
+);
+pub(super) const ZONE: Param =
+    Param::optional("zone", ParamType::Line, "a time zone such as Europe/Berlin (default: UTC)");
+
+/// Looks up a time zone by its IANA name.
+pub type ZoneLookup<'a> = &'a dyn Fn(&str) -> Option<TimeZone>;
+
+/// A cron pattern in its time zone.
+pub(super) struct CronPattern {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+pub(super) fn pattern_param(params: &Params) -> &str {
+    params.get(CRON.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+pub(super) fn zone_param(params: &Params) -> &str {
+    params.get(ZONE.name).and_then(Value::as_str).unwrap_or(UTC)
+}
+
+/// Refuses a pattern that is malformed or never comes.
+pub(super) fn check_pattern(params: &Params) -> Result<(), RpcError> {
+    let pattern = CronPattern::parse(pattern_param(params), UTC, &|_| None)?;
+    match pattern.next_after(TRIAL_START) {
+        Some(_) => Ok(()),
+        None => Err(invalid_pattern("no date fits this pattern")),
+    }
+}
+
+fn invalid_pattern(why: impl std::fmt::Display) -> RpcError {
+    RpcError::invalid(CRON.name, why).hint(CRON.about)
+}
+
+impl CronPattern {
+    pub fn parse(pattern: &str, zone: &str, zones: ZoneLookup<'_>) -> Result<Self, RpcError> {
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(invalid_pattern(format!(
+                "a pattern has {PATTERN_BYTES_MAX} bytes at most"
+            )));
+        }
+        let parser = CronParser::builder()
+            .seconds(Seconds::Optional)
+            .year(Year::Disallowed)
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .build();
+        let cron = parser.parse(pattern).map_err(invalid_pattern)?;
+        let found = if zone == UTC { Some(TimeZone::UTC) } else { zones(zone) };
+        let zone = found.ok_or_else(|| {
+            RpcError::invalid(ZONE.name, format!("the master knows no time zone {:?}", shown(zone)))
+                .hint("give an IANA name such as Europe/Berlin; the package tzdata has them")
+        })?;
+        Ok(CronPattern { cron, zone })
+    }
+
+    /// The first due time after `time`.
+    pub fn next_after(&self, time: Time) -> Option<Time> {
+        let next = self.cron.find_next_occurrence(&self.whole_second(time)?, false).ok()?;
+        Some(Time(next.timestamp().as_microsecond()))
+    }
+
+    /// The newest due time that is not after `time`.
+    pub fn newest_until(&self, time: Time) -> Option<Time> {
+        // An inclusive search would miss a time that was moved to the end of a gap.
+        let limit = self.whole_second(Time(time.0.saturating_add(1_000_000)))?;
+        let previous = self.cron.find_previous_occurrence(&limit, false).ok()?;
+        Some(Time(previous.timestamp().as_microsecond()))
+    }
+
+    fn whole_second(&self, time: Time) -> Option<ZonedDateTime> {
+        Some(
+            Timestamp::from_second(time.0.div_euclid(1_000_000))
+                .ok()?
+                .to_zoned_datetime(self.zone.clone()),
+        )
+    }
+}

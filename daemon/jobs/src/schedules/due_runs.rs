@@ -1,0 +1,154 @@
+//! Decides which schedules are due. The daemon and the simulation only submit the runs.
+//!
+//! The result depends on State and the time alone. [`ScheduleTimer`] caches the next due times, so
+//! that idle schedules cost nothing.
+
+use super::cron_pattern::{CronPattern, ZoneLookup};
+use super::schedule_config::{SECRETS_KEY, ScheduleConfig};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::config_tree::{ConfigNode, sealed_ciphertext};
+use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::saved_plans::is_concealed;
+use tiebeam_core::schedules::{
+    REASON_PREFIX, SECTION, ScheduleCursors, ScheduledRun, was_clock_corrected,
+};
+use tiebeam_proto::time::Time;
+
+/// A run to submit.
+#[derive(Clone, Debug)]
+pub struct DueRun {
+    pub claim: ScheduledRun,
+    pub schedule: ScheduleConfig,
+    /// The secret parameters, encrypted.
+    pub sealed_secrets: Option<String>,
+    has_owner: bool,
+}
+
+impl DueRun {
+    /// The user of the run's job. The runs of a deleted account belong to root, so that a later
+    /// user of the same name does not see them.
+    pub fn user(&self) -> &str {
+        if self.has_owner { &self.schedule.user } else { "root" }
+    }
+
+    /// The options of the run's call. `secrets` is the content of `sealed_secrets`.
+    ///
+    /// # Errors
+    /// The reason to decline the run.
+    pub fn call_options(&self, secrets: Option<Params>) -> Result<JobCallOptions, String> {
+        if !self.has_owner {
+            return Err(format!("the schedule's owner {} was deleted", self.schedule.user));
+        }
+        let mut params = self.schedule.shown_params();
+        if secrets.is_none() && params.values().any(is_concealed) {
+            return Err("the schedule's secret parameters are lost; add it again".to_owned());
+        }
+        params.extend(secrets.unwrap_or_default());
+        Ok(JobCallOptions {
+            params,
+            reason: Some(format!("{REASON_PREFIX}{}", self.claim.schedule)),
+            not_before: Some(self.claim.due),
+            start_within_s: Some(self.schedule.start_within_s),
+            deadline_s: self.schedule.deadline_s,
+            ..JobCallOptions::default()
+        })
+    }
+}
+
+/// The next due time of one schedule, and the inputs from which it was computed.
+#[derive(Clone, Copy)]
+struct CachedDueTime {
+    revision: u64,
+    after: Time,
+    /// `None` for a paused schedule.
+    next: Option<Time>,
+    lacks_time_zone: bool,
+}
+
+#[derive(Default)]
+pub struct ScheduleTimer {
+    /// The cursors from which `schedules` was computed. They change with every schedule's entry.
+    cursors: ScheduleCursors,
+    schedules: BTreeMap<Arc<str>, CachedDueTime>,
+    earliest_due: Option<Time>,
+    latest_cursor: Time,
+    lacks_time_zone: bool,
+}
+
+impl ScheduleTimer {
+    /// Brings the cached due times up to date. Call it before the other methods.
+    pub fn refresh(&mut self, state: &State, zones: ZoneLookup<'_>) {
+        if !self.lacks_time_zone && self.cursors.ptr_eq(&state.schedule_cursors) {
+            return;
+        }
+        self.cursors = state.schedule_cursors.clone();
+        let cached = std::mem::take(&mut self.schedules);
+        for (name, cursor) in &self.cursors {
+            let Some(entry) = state.config.get_by_segments(&[SECTION, name]) else { continue };
+            let is_current = |old: &CachedDueTime| {
+                old.revision == entry.revision()
+                    && old.after == cursor.after
+                    && !old.lacks_time_zone
+            };
+            let known = cached.get(name).copied().filter(is_current);
+            let due = known.unwrap_or_else(|| compute_due_time(entry, cursor.after, zones));
+            self.schedules.insert(name.clone(), due);
+        }
+        self.lacks_time_zone = self.schedules.values().any(|due| due.lacks_time_zone);
+        self.earliest_due = self.schedules.values().filter_map(|due| due.next).min();
+        self.latest_cursor = self.schedules.values().map(|due| due.after).max().unwrap_or_default();
+    }
+
+    /// Whether a schedule cannot run, because this node does not know its time zone.
+    pub fn lacks_time_zone(&self) -> bool {
+        self.lacks_time_zone
+    }
+
+    pub fn earliest_due(&self) -> Option<Time> {
+        self.earliest_due
+    }
+
+    /// Whether the clock was corrected, so that the master must propose `RewindSchedules`.
+    pub fn needs_rewind(&self, now: Time) -> bool {
+        was_clock_corrected(self.latest_cursor, now)
+    }
+
+    /// One run for each schedule that is due, for its newest due time.
+    pub fn due_runs(&self, state: &State, now: Time, zones: ZoneLookup<'_>) -> Vec<DueRun> {
+        if self.earliest_due.is_none_or(|earliest| now < earliest) {
+            return Vec::new();
+        }
+        let run = |(name, cached): (&Arc<str>, &CachedDueTime)| {
+            let next = cached.next.filter(|next| *next <= now)?;
+            let entry = state.config.get_by_segments(&[SECTION, name])?;
+            let schedule = ScheduleConfig::from_entry(entry)?;
+            let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, zones);
+            let newest = pattern.as_ref().ok().and_then(|pattern| pattern.newest_until(now));
+            let claim = ScheduledRun {
+                schedule: name.clone(),
+                revision: cached.revision,
+                after: cached.after,
+                due: newest.map_or(next, |newest| newest.max(next)),
+                refusal: None,
+            };
+            let secrets = entry.leaf_child_value(SECRETS_KEY).and_then(sealed_ciphertext);
+            let has_owner = schedule.has_owner(state);
+            Some(DueRun { claim, schedule, sealed_secrets: secrets.map(str::to_owned), has_owner })
+        };
+        self.schedules.iter().filter_map(run).collect()
+    }
+}
+
+fn compute_due_time(entry: &ConfigNode, after: Time, zones: ZoneLookup<'_>) -> CachedDueTime {
+    let active = ScheduleConfig::from_entry(entry).filter(|schedule| !schedule.paused);
+    let pattern = active.map(|schedule| CronPattern::parse(&schedule.cron, &schedule.zone, zones));
+    CachedDueTime {
+        revision: entry.revision(),
+        after,
+        lacks_time_zone: matches!(pattern, Some(Err(_))),
+        next: pattern.and_then(|pattern| pattern.ok()?.next_after(after)),
+    }
+}

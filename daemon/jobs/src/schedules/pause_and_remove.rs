@@ -1,0 +1,47 @@
+//! `schedule_pause`, `schedule_resume` and `schedule_remove`. None of them stops a run that has
+//! begun.
+
+use super::schedule_config::{self, accessible_schedule_path};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+pub(crate) static PAUSE: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_pause",
+        summary: "Start no runs of a schedule until it is resumed",
+        description: "A run that has begun goes on. Only the owner and `exaadm` can pause it.",
+        ..schedule_config::MODIFY
+    },
+    run: |run| Box::pin(set_paused(run, true)),
+};
+
+pub(crate) static RESUME: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_resume",
+        summary: "Resume a paused schedule",
+        description: "The schedule counts from now, and makes up for no missed run.",
+        ..schedule_config::MODIFY
+    },
+    run: |run| Box::pin(set_paused(run, false)),
+};
+
+pub(crate) static REMOVE: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_remove",
+        summary: "Remove a schedule",
+        description: "A run that has begun goes on. Only the owner and `exaadm` can remove it.",
+        ..schedule_config::MODIFY
+    },
+    run: |run| Box::pin(schedule_remove(run)),
+};
+
+async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
+    run.set_config(&accessible_schedule_path(&run)?.child("paused"), json!(is_paused))?;
+    Ok(Value::Null)
+}
+
+async fn schedule_remove(run: Run) -> Result<Value, JobError> {
+    run.remove_config(&accessible_schedule_path(&run)?)?;
+    Ok(Value::Null)
+}

@@ -1,0 +1,160 @@
+//! `schedule_add`: creates or replaces a schedule.
+
+use super::cron_pattern::{self, CRON, CronPattern, ZONE};
+use super::schedule_config::{self, SECRETS_KEY, ScheduleConfig, all_schedules, name_param};
+use crate::error::check_param_range;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::config_path::path;
+use tiebeam_core::deferred_jobs::START_WINDOW_S;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::schedules::SECTION;
+use tiebeam_core::user_name_reuse::account_creation_revision;
+use tiebeam_devices::network_address::is_valid_identifier;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+const SCHEDULES_MAX: usize = 1_000;
+/// The limit for a user outside `exaadm`.
+const SCHEDULES_PER_USER_MAX: usize = 20;
+const PARAMS_BYTES_MAX: usize = 4_096;
+const YEAR_S: i64 = 365 * 86_400;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_add",
+        summary: "Run a job by a cron pattern",
+        description: "Each run is a job of yours, so you can schedule only what you may run. A \
+            schedule of the same name is replaced. Secret parameters are encrypted. Returns \
+            `{next}`, the first due time in UTC.",
+        params: &[
+            schedule_config::NAME,
+            CRON,
+            Param::mandatory("job", ParamType::Line, "the name of the job to run"),
+            Param::optional("params", ParamType::Dict, "that job's parameters, at most 4 KiB"),
+            ZONE,
+            Param::optional(
+                "start_within_s",
+                ParamType::Int,
+                "a run that cannot begin within this many seconds times out (default: 3600)",
+            ),
+            Param::optional(
+                "deadline_s",
+                ParamType::Int,
+                "the deadline of each run, in seconds (default: that of the job)",
+            ),
+        ],
+        examples: &[r#"{"name": "df", "cron": "30 2 * * *", "job": "command_run",
+            "params": {"argv": ["/usr/bin/df"]}}"#],
+        precheck: check_schedule_params,
+        state_check: check_caller_may_run,
+        extra_secrets: |state, params| match scheduled_call(params) {
+            Ok((job, params)) if job.secret_param_names(state, &params).is_empty() => Vec::new(),
+            _ => vec!["params"],
+        },
+        ..schedule_config::MODIFY
+    },
+    run: |run| Box::pin(schedule_add(run)),
+};
+
+/// The declaration and the validated parameters of the job to schedule.
+fn scheduled_call(params: &Params) -> Result<(&'static JobDeclaration, Params), RpcError> {
+    let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
+    let names = crate::JOBS.iter().map(|job| job.declaration.name);
+    let job = crate::find_job(name).ok_or_else(|| RpcError::no_such("job", "job", name, names))?;
+    if name == JOB.declaration.name {
+        return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
+    }
+    let given = params.get("params").and_then(Value::as_object).cloned().unwrap_or_default();
+    let checked = check_params(&job.declaration, &given).map_err(about_params)?;
+    if json!(checked).to_string().len() > PARAMS_BYTES_MAX {
+        return Err(RpcError::invalid("params", "a schedule holds 4 KiB of parameters at most"));
+    }
+    Ok((&job.declaration, checked))
+}
+
+/// Turns an error about the scheduled job's parameter into one about `params`.
+fn about_params(error: RpcError) -> RpcError {
+    RpcError { message: format!("`params`: {}", error.message), ..error.field("params") }
+}
+
+fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
+    if !is_valid_identifier(name_param(params), 63) {
+        return Err(RpcError::invalid("name", "give up to 63 letters, digits, `.`, `_` and `-`"));
+    }
+    cron_pattern::check_pattern(params)?;
+    check_param_range(params, "start_within_s", 1..=YEAR_S)?;
+    check_param_range(params, "deadline_s", 1..=YEAR_S)?;
+    scheduled_call(params).map(drop)
+}
+
+fn check_caller_may_run(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    let (job, params) = scheduled_call(params)?;
+    if job.since_level > state.feature_level {
+        return Err(RpcError::not_in_this_version("job"));
+    }
+    let needs = crate::rights_with_permit_scope(state, caller, job, &params);
+    state.authorize(caller.user, &needs).map_err(|denied| {
+        RpcError::new(ErrorCode::Forbidden, format!("{}: {denied}", job.name))
+            .field("job")
+            .hint("you can schedule only what you may run")
+    })?;
+    (job.state_check)(state, caller, &params).map_err(about_params)
+}
+
+/// Declines the job if the name is another user's, or if there is no room for a further schedule.
+fn check_name_and_limits(run: &Run) -> Result<(), JobError> {
+    run.last_change_revision(&path(&[SECTION]));
+    let state = run.state();
+    let name = name_param(run.params());
+    let (same, others): (Vec<_>, Vec<_>) =
+        all_schedules(&state).into_iter().partition(|(other, _)| other == name);
+    let own = others.iter().filter(|(_, other)| other.is_owned_by(&state, run.caller()));
+    let why = if same.iter().any(|(_, old)| !old.is_accessible_to(&state, run.caller())) {
+        format!("another user has a schedule {name}; choose another name")
+    } else if others.len() >= SCHEDULES_MAX {
+        format!("the cluster has {SCHEDULES_MAX} schedules; remove one")
+    } else if own.count() >= SCHEDULES_PER_USER_MAX && !state.can_cancel_any_job(run.caller()) {
+        format!("you have {SCHEDULES_PER_USER_MAX} schedules; remove one")
+    } else {
+        return Ok(());
+    };
+    Err(JobError::Declined(why))
+}
+
+async fn schedule_add(run: Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let cron = cron_pattern::pattern_param(run.params());
+    let zone = cron_pattern::zone_param(run.params());
+    let pattern = CronPattern::parse(cron, zone, &|zone| run.clock().time_zone(zone))?;
+    check_name_and_limits(&run)?;
+    let (job, mut params) = scheduled_call(run.params())?;
+    let mut secrets = Params::new();
+    for name in job.secret_param_names(&state, &params) {
+        let secret = params.insert(name.to_owned(), json!({"secret": "withheld"}));
+        secrets.insert(name.to_owned(), secret.unwrap_or_default());
+    }
+    let seconds = |name: &str| run.param(name).and_then(Value::as_u64);
+    let entry = json!(ScheduleConfig {
+        cron: cron.to_owned(),
+        zone: zone.to_owned(),
+        job: job.name.to_owned(),
+        params: json!(params).to_string(),
+        user: run.caller().to_owned(),
+        account: account_creation_revision(&state.config, run.caller()).unwrap_or_default(),
+        paused: false,
+        start_within_s: seconds("start_within_s").unwrap_or(START_WINDOW_S),
+        deadline_s: seconds("deadline_s"),
+    });
+    let at = path(&[SECTION, name_param(run.params())]);
+    run.set_config(&at, entry)?;
+    if !secrets.is_empty() {
+        run.set_secret(&at.child(SECRETS_KEY), &Value::Object(secrets))?;
+    }
+    Ok(json!({"next": pattern.next_after(run.clock().now())}))
+}

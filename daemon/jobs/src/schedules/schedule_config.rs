@@ -1,0 +1,107 @@
+//! A schedule's entry in the configuration, and who may see and change it.
+
+use crate::{JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::schedules::SECTION;
+use tiebeam_core::user_name_reuse::account_creation_revision;
+use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_proto::RpcError;
+
+/// The key of an entry that holds the secret parameters as one sealed map.
+pub(super) const SECRETS_KEY: &str = "secrets";
+
+pub(super) const NAME: Param = Param::mandatory("name", ParamType::Line, "the schedule's name");
+
+/// The defaults for a job that changes a schedule.
+pub(super) const MODIFY: JobDeclaration = JobDeclaration {
+    group: "schedules",
+    params: &[NAME],
+    everyone: true,
+    examples: &[r#"{"name": "df"}"#],
+    locks: |_, _| vec![JobPathLock::write(SECTION)],
+    since_level: feature_level::CHANGE_CONTROL,
+    ..JobDeclaration::MODIFY
+};
+
+/// The defaults for a job that reads schedules.
+pub(super) const READ: JobDeclaration = JobDeclaration {
+    group: MODIFY.group,
+    everyone: true,
+    since_level: MODIFY.since_level,
+    ..JobDeclaration::READ
+};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScheduleConfig {
+    pub cron: String,
+    pub zone: String,
+    /// The name of the job to run.
+    pub job: String,
+    /// The job's parameters, with secrets withheld. They are JSON text, because the configuration
+    /// cannot hold every name of a map.
+    pub params: String,
+    /// The owner, as whom the job runs.
+    pub user: String,
+    /// The revision that created the owner's account. A later user of that name inherits nothing.
+    pub account: u64,
+    pub paused: bool,
+    pub start_within_s: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_s: Option<u64>,
+}
+
+impl ScheduleConfig {
+    pub(super) fn from_entry(entry: &ConfigNode) -> Option<ScheduleConfig> {
+        serde_json::from_value(entry.to_redacted_value()).ok()
+    }
+
+    pub(super) fn shown_params(&self) -> Params {
+        serde_json::from_str(&self.params).unwrap_or_default()
+    }
+
+    pub(super) fn has_owner(&self, state: &State) -> bool {
+        account_creation_revision(&state.config, &self.user) == Some(self.account)
+    }
+
+    pub(super) fn is_owned_by(&self, state: &State, user: &str) -> bool {
+        self.user == user && self.has_owner(state)
+    }
+
+    /// Whether the user may see and change the schedule.
+    pub(super) fn is_accessible_to(&self, state: &State, user: &str) -> bool {
+        self.is_owned_by(state, user) || state.can_cancel_any_job(user)
+    }
+}
+
+/// All schedules with their names, sorted by name.
+pub(super) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
+    let section = state.config.get_by_segments(&[SECTION]).and_then(|node| node.as_map());
+    let entries = section.into_iter().flat_map(|section| section.iter());
+    entries
+        .filter_map(|(name, entry)| Some((name.to_string(), ScheduleConfig::from_entry(entry)?)))
+        .collect()
+}
+
+pub(super) fn name_param(params: &Params) -> &str {
+    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The path of the schedule that the job names. Another user's schedule looks like a missing one.
+pub(super) fn accessible_schedule_path(run: &Run) -> Result<ConfigPath, JobError> {
+    let state = run.state();
+    let name = name_param(run.params());
+    let mut schedules = all_schedules(&state);
+    schedules.retain(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
+    let names = schedules.iter().map(|(name, _)| name.as_str());
+    if !names.clone().any(|known| known == name) {
+        return Err(RpcError::no_such(NAME.name, "schedule", name, names).into());
+    }
+    let at = path(&[SECTION, name]);
+    run.last_change_revision(&at);
+    Ok(at)
+}

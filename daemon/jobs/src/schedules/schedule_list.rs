@@ -1,0 +1,44 @@
+//! `schedule_list`: lists the schedules with their next and last runs.
+
+use super::cron_pattern::CronPattern;
+use super::schedule_config::{self, ScheduleConfig, all_schedules};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_list",
+        summary: "List your schedules, or all of them for `exaadm`",
+        description: "Returns `[{name, cron, zone, job, params, user, paused, next, last}]`. \
+            `next` is the next due time in UTC. `last` is the newest run, as `{job, due, \
+            outcome}`.",
+        ..schedule_config::READ
+    },
+    run: |run| Box::pin(schedule_list(run)),
+};
+
+async fn schedule_list(run: Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let schedules = all_schedules(&state).into_iter();
+    let visible = schedules.filter(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
+    Ok(visible.map(|(name, schedule)| describe_schedule(&run, &name, &schedule)).collect())
+}
+
+fn describe_schedule(run: &Run, name: &str, schedule: &ScheduleConfig) -> Value {
+    let cursor = run.state().schedule_cursors.get(name).cloned().unwrap_or_default();
+    let zones = |zone: &str| run.clock().time_zone(zone);
+    let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones).ok();
+    let after = cursor.after.max(run.clock().now());
+    json!({
+        "name": name,
+        "cron": schedule.cron,
+        "zone": schedule.zone,
+        "job": schedule.job,
+        "params": schedule.shown_params(),
+        "user": schedule.user,
+        "paused": schedule.paused,
+        "next": pattern.filter(|_| !schedule.paused).and_then(|pattern| pattern.next_after(after)),
+        "last": cursor.last,
+    })
+}

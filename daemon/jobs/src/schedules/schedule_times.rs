@@ -1,0 +1,51 @@
+//! `schedule_times`: shows when a cron pattern is due.
+
+use super::cron_pattern::{self, CRON, CronPattern, ZONE};
+use super::schedule_config;
+use crate::error::check_param_range;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::time::Time;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "schedule_times",
+        summary: "Show the next due times of a cron pattern",
+        description: "Returns the times in UTC. Use it to try a pattern before `schedule_add`.",
+        params: &[
+            CRON,
+            ZONE,
+            Param::optional("after", ParamType::Line, "a time with its zone (default: now)"),
+            Param::optional("count", ParamType::Int, "how many times, at most 100 (default: 5)"),
+        ],
+        examples: &[r#"{"cron": "30 2 * * *"}"#],
+        precheck: |params| {
+            cron_pattern::check_pattern(params)?;
+            after_param(params)?;
+            check_param_range(params, "count", 1..=100)
+        },
+        ..schedule_config::READ
+    },
+    run: |run| Box::pin(schedule_times(run)),
+};
+
+fn after_param(params: &Params) -> Result<Option<Time>, RpcError> {
+    let wrong = || RpcError::invalid("after", "give a time such as 2026-11-22T01:00:00+01:00");
+    let text = params.get("after").and_then(Value::as_str);
+    text.map(|text| Time::parse(text).ok_or_else(wrong)).transpose()
+}
+
+async fn schedule_times(run: Run) -> Result<Value, JobError> {
+    let params = run.params();
+    let pattern = CronPattern::parse(
+        cron_pattern::pattern_param(params),
+        cron_pattern::zone_param(params),
+        &|zone| run.clock().time_zone(zone),
+    )?;
+    let after = after_param(params)?.unwrap_or_else(|| run.clock().now());
+    let times = std::iter::successors(pattern.next_after(after), |due| pattern.next_after(*due));
+    let count = usize::try_from(run.int_param("count").unwrap_or(5)).unwrap_or_default();
+    Ok(json!(Vec::from_iter(times.take(count))))
+}

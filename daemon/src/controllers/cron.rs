@@ -1,0 +1,51 @@
+//! Starts the runs of schedules when they are due.
+
+use crate::engine::Engine;
+use crate::engine::retry_errors::RetryErrorSlot;
+use crate::local::wall_clock::time_zone;
+use crate::pipeline::scheduled_run::submit_run;
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::schedules::RewindSchedulesProposal;
+use tiebeam_core::{Body, State};
+use tiebeam_jobs::schedules::due_runs::ScheduleTimer;
+use tiebeam_proto::time::Time;
+
+#[derive(Default)]
+pub(super) struct CronController {
+    timer: ScheduleTimer,
+    /// Present while a schedule's time zone is unknown on this node.
+    zone_problem: Option<RetryErrorSlot>,
+}
+
+impl CronController {
+    pub async fn start_due_runs(&mut self, engine: &Arc<Engine>, state: &State, now: Time) {
+        self.timer.refresh(state, &time_zone);
+        if !self.timer.lacks_time_zone() {
+            self.zone_problem = None;
+        } else if self.zone_problem.is_none() {
+            let slot = engine.retry_errors.create_slot("time_zone", String::new());
+            slot.set_error(
+                "a schedule does not run, because the master lacks its time zone".into(),
+            );
+            self.zone_problem = Some(slot);
+        }
+        if self.timer.needs_rewind(now) {
+            // If the proposal is lost, the next poll repeats it.
+            let _ =
+                engine.proposer.propose(Body::RewindSchedules(RewindSchedulesProposal {})).await;
+        }
+        let runs = self.timer.due_runs(state, now, &time_zone);
+        if !runs.is_empty() {
+            join_all(runs.into_iter().map(|run| submit_run(engine, run))).await;
+            self.timer.refresh(&engine.applied.state(), &time_zone);
+        }
+    }
+
+    /// The time until the next due time, if that is in the future.
+    pub fn time_until_due(&self, now: Time) -> Option<Duration> {
+        let remaining_us = self.timer.earliest_due()?.0.checked_sub(now.0)?;
+        u64::try_from(remaining_us).ok().map(Duration::from_micros)
+    }
+}

@@ -1,0 +1,52 @@
+//! Looks up the plan that a call names in `plan`, and completes the call from it.
+
+use super::job_environment::{JobNonceAndLiveJob, JobWorld};
+use crate::engine::Engine;
+use serde_json::json;
+use std::sync::Arc;
+use tiebeam_core::job_call_validation::{JobCallOptions, check_kwargs, check_kwargs_supported};
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::saved_plans::{PlanToApply, other_call_error, unknown_plan_error};
+use tiebeam_executor::call_admission::AdmittedCall;
+use tiebeam_executor::plan_binding::bind_call_to_plan;
+use tiebeam_jobs::plan_lookup::{self, FIRMWARE_UPDATE};
+use tiebeam_proto::record::Mode;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// Returns the saved plan that the call applies. A firmware plan becomes the parameter `plan` of
+/// `firmware_update` instead, because that job checks its plans itself.
+pub(super) fn resolve_plan(
+    engine: &Arc<Engine>,
+    user: &str,
+    declaration: &JobDeclaration,
+    kwargs: &mut JobCallOptions,
+) -> Result<Option<PlanToApply>, RpcError> {
+    let Some(id) = kwargs.plan.clone() else { return Ok(None) };
+    check_kwargs(declaration, kwargs)?;
+    check_kwargs_supported(declaration, kwargs, engine.applied.state().feature_level)?;
+    let world =
+        JobWorld::new(engine.clone(), JobNonceAndLiveJob { nonce: String::new(), live: None });
+    let record = plan_lookup::find_plan(&world, &id)
+        .filter(|record| engine.job_viewer(user).owns_job(&record.user, &record.job))
+        .ok_or_else(|| unknown_plan_error(&id))?;
+    if record.mode == Mode::DryRun {
+        return bind_call_to_plan(declaration, kwargs, &record).map(Some);
+    }
+    if declaration.name != FIRMWARE_UPDATE {
+        return Err(other_call_error(&id, &format!("the job {FIRMWARE_UPDATE}")));
+    }
+    kwargs.params.insert("plan".to_owned(), json!(kwargs.plan.take()));
+    Ok(None)
+}
+
+/// Turns a failed check against State into a conflict if the call applies a plan. The same
+/// parameters passed that check in the dry run.
+pub(super) fn as_stale_plan_error(call: &AdmittedCall, error: RpcError) -> RpcError {
+    match &call.controls.plan {
+        Some(plan) if error.code == ErrorCode::InvalidParameter => {
+            let text = format!("the plan {} is stale: {}", plan.id, error.message);
+            RpcError::new(ErrorCode::Conflict, text).field("plan").hint("plan again")
+        }
+        _ => error,
+    }
+}

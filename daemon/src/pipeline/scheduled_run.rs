@@ -1,0 +1,47 @@
+//! Submits one run of a schedule as a job of the schedule's owner.
+
+use super::child_job::is_transient_error;
+use super::submit;
+use super::wait_for_job_stop_or_key::wait_for_cluster_key;
+use crate::engine::Engine;
+use std::sync::Arc;
+use tiebeam_core::Body;
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::schedules::ScheduledRun;
+use tiebeam_executor::scheduled_runs::refused_run_submission;
+use tiebeam_jobs::schedules::due_runs::DueRun;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// Submits the run, or records why it cannot start. If neither reaches the log, the schedule stays
+/// due, and the next poll tries again.
+pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
+    let secrets = open_secrets(engine, run.sealed_secrets.as_deref()).await;
+    let refusal = match run.call_options(secrets) {
+        Ok(kwargs) => match submit::start_scheduled(engine, &run, kwargs).await {
+            Err(error) if is_permanent(&error) => error.with_hint(),
+            _ => return,
+        },
+        Err(why) => why,
+    };
+    let Ok(caller) = submit::internal_call_context(engine, run.user()) else { return };
+    let job = tiebeam_jobs::find_job(&run.schedule.job);
+    let unknown = JobDeclaration { name: "unknown", ..JobDeclaration::MODIFY };
+    let submission = refused_run_submission(
+        &engine.applied.state(),
+        job.map_or(&unknown, |job| &job.declaration),
+        caller,
+        (engine.identity.node_id, engine.role.borrow().term),
+        ScheduledRun { refusal: Some(refusal), ..run.claim },
+    );
+    let _ = engine.proposer.propose(Body::Submit(Box::new(submission))).await;
+}
+
+fn is_permanent(error: &RpcError) -> bool {
+    !is_transient_error(error) && error.code != ErrorCode::Internal
+}
+
+async fn open_secrets(engine: &Engine, sealed: Option<&str>) -> Option<Params> {
+    let keys = &engine.keys.cluster;
+    wait_for_cluster_key(keys, sealed?).await;
+    serde_json::from_slice(keys.open(sealed?).ok()?.expose()).ok()
+}

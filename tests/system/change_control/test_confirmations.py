@@ -1,0 +1,99 @@
+"""Changes that revert themselves, on real nodes."""
+
+import ssl
+import subprocess
+
+import pytest
+import tiebeam
+
+from lab.cluster import need, wait_for
+
+
+def self_signed(folder, name, cluster):
+    key, cert = folder / f"{name}.key", folder / f"{name}.crt"
+    hosts = ",".join(f"IP:{node.host}" for node in cluster.nodes)
+    argv = [need("openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt"]
+    argv += ["ec_paramgen_curve:P-256", "-nodes", "-days", "90", "-subj", f"/CN={name}"]
+    argv += ["-addext", f"subjectAltName={hosts}", "-keyout", key, "-out", cert]
+    subprocess.run(argv, check=True, capture_output=True)
+    return {"key": key.read_text(), "cert": cert.read_text(), "verify_cert": False}
+
+
+def served_certificate(node):
+    return ssl.get_server_certificate((node.host, int(node.address.split(":")[1])), timeout=5)
+
+
+def test_a_lock_out_by_a_certificate_ends_by_itself_although_the_master_dies(
+    make_cluster, tmp_path
+):
+    cluster = make_cluster(3)
+    master = cluster.master()
+    survivors = [node for node in cluster.nodes if node is not master]
+    # The revert has to bring back this certificate's key, which no record has.
+    trusted = self_signed(tmp_path, "trusted", cluster)
+    cluster.output("cert_update", trusted)
+    cluster.ca_file = tmp_path / "trusted.crt"
+
+    def all_serve(certificate):
+        return all(served_certificate(node) == certificate["cert"] for node in survivors)
+
+    wait_for("the trusted certificate", lambda: all_serve(trusted))
+    wrong = self_signed(tmp_path, "wrong", cluster)
+    change = cluster.client.exec("cert_update", wrong, confirm_within_s=10)
+    wait_for("the wrong certificate", lambda: all_serve(wrong))
+    master.kill9()
+    with pytest.raises(tiebeam.CertificateRejected):
+        tiebeam.Client(survivors[0].url, ca=cluster.ca_file, user="admin", password="-").state()
+    print(f"locked out by job {change.job_id}, {master.name} killed; due {change.confirm_by}")
+    wait_for("the revert", lambda: all_serve(trusted))
+    client = cluster.connect()
+    [revert] = wait_for("its record", lambda: list(client.history(name="config_revert")))
+    revert = client.info(revert["job"])
+    print(revert["job"], revert["user"], revert["stages"]["submitted"], revert["reason"])
+    assert (revert["outcome"], revert["user"]) == ("ok", "root")
+    assert revert["scheduling"]["master"] != master.id
+    assert client.exec("cluster_info").output["unconfirmed"] == []
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    return make_module_cluster()
+
+
+def unconfirmed(client):
+    return [change["job"] for change in client.exec("cluster_info").output["unconfirmed"]]
+
+
+def test_a_user_who_took_their_own_rights_can_revert_and_nobody_else_sees_it(cluster):
+    kim, stranger = cluster.user("kim", "exaadm"), cluster.user("stranger", "exausers")
+    kwargs = {"params": {"username": "kim", "group": "exausers"}, "confirm_within_s": 600}
+    answer = kim.call("job_exec", ["user_modify", kwargs])
+    job = answer["result_jobid"]
+    assert answer["result_confirm_by"] == answer["result_plan"]["confirm_by"]
+    assert [unconfirmed(client) for client in (kim, cluster.client, stranger)] == [[job], [job], []]
+    assert stranger.exec("config_revert", {"job_id": job}, check=False).name == "FAILED"
+    assert "users/kim/group" in cluster.cli("revert", job, user="kim").stdout
+    kim.config_set("app/again", 1)
+
+
+def test_a_plan_carries_its_time_to_confirm(cluster):
+    words = ["config_set", "path:", "app/planned", "value:", "1", "--confirm-within", "10m"]
+    saved = cluster.cli("plan", *words).stderr.split()[-1]
+    assert unconfirmed(cluster.client) == []
+    job = cluster.cli("apply", saved).stderr.split()[-1]
+    assert unconfirmed(cluster.client) == [job]
+    cluster.cli("confirm", job)
+    assert cluster.cli("confirm", job, check=False).returncode == 1
+    assert cluster.client.config_get("app/planned") == 1
+
+
+def test_a_revert_that_breaks_a_schema_is_a_problem_until_the_change_is_confirmed(cluster):
+    def problems():
+        return " ".join(cluster.output("cluster_info")["health"]["problems"])
+
+    cluster.client.config_set("app/typed", "text")
+    change = cluster.client.config_set("app/typed", 1, confirm_within_s=5)
+    cluster.output("config_schema_set", path="app/typed", schema={"type": "integer"})
+    wait_for("the problem", lambda: f"the revert of job {change.job_id} has failed" in problems())
+    cluster.output("config_confirm", job_id=change.job_id)
+    wait_for("its end", lambda: "revert" not in problems())

@@ -1,0 +1,58 @@
+"""The countdown of an unconfirmed change, the plan of an action, and the page of schedules."""
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import COMMANDS, button, fill, findings, preview_and_start, row, shown_job, visit
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster, sources):
+    return make_module_cluster(settings=COMMANDS, environment=sources)
+
+
+@pytest.fixture
+def page(profile, cluster):
+    return profile.open(cluster.nodes[0])
+
+
+def test_every_page_counts_down_until_the_change_is_resolved(page, cluster, node_modules):
+    cluster.client.config_set("app/port", 80)
+    visit(page, "start/config_set?path=app/port&value=443")
+    page.get_by_text("More", exact=True).click()
+    page.get_by_label("Confirm within").fill("600")
+    preview_and_start(page)
+    expect(page.get_by_role("timer")).to_contain_text("9:")
+    visit(page, "")
+    expect(page.get_by_role("timer")).to_be_visible()
+    assert not findings(page, "countdown", node_modules)
+    button(page, "Revert").click()
+    expect(page.get_by_role("timer")).to_be_hidden()
+    assert cluster.client.config_get("app/port") == 80
+    cluster.client.config_set("app/port", 8443, confirm_within_s=600)
+    button(page, "Confirm").click()
+    expect(page.get_by_role("timer")).to_be_hidden()
+    assert cluster.client.config_get("app/port") == 8443
+
+
+def test_the_preview_of_an_action_shows_its_targets(page, cluster):
+    visit(page, "start/command_run")
+    fill(page, argv="/bin/sh\n-c\ntrue")
+    button(page, "Preview").click()
+    expect(page.locator("#answer dl")).to_contain_text("11")
+    button(page.locator("#answer"), "Start").click()
+    assert cluster.client.result(shown_job(page, "ok")).plan["plan"]
+
+
+def test_a_schedule_is_added_watched_and_paused(page, node_modules):
+    visit(page, "schedules")
+    button(page, "Add a schedule").click()
+    fill(page, name="tick", cron="* * * * * *", job="node_list")
+    preview_and_start(page)
+    visit(page, "schedules")
+    expect(row(page, "tick").locator(".badge.good")).to_have_text("ok")
+    button(page, "Pause").click()
+    preview_and_start(page)
+    visit(page, "schedules")
+    expect(row(page, "tick")).to_contain_text("paused")
+    assert not findings(page, "schedules", node_modules)
