@@ -1,0 +1,191 @@
+"""Plans and applies the first example of a job's declaration.
+
+To add a job, name it in a test's `@covers`, and call `Examples.change` for the kind `modify`, or
+`Examples.act` and `Examples.stale` for the kind `act`.
+"""
+
+import contextlib
+import copy
+import functools
+
+import tiebeam
+
+from lab.cluster import PATIENCE
+
+EXAMPLES, KIND = 6, 7
+
+
+class Coverage:
+    """The jobs of one kind that a file's tests promise to check, and those that they checked."""
+
+    def __init__(self, kind):
+        self.kind = kind
+        self.promised, self.applied, self.binding, self.stale = set(), set(), set(), set()
+        self.faults = []
+
+    def covers(self, *jobs):
+        """Fails the test unless it applies a plan of each job, and a stale one if there can be."""
+        self.promised.update(jobs)
+
+        def decorate(test):
+            @functools.wraps(test)
+            def checked(**fixtures):
+                self.faults.clear()
+                test(**fixtures)
+                assert not self.faults, "\n".join(self.faults)
+                assert not (left := set(jobs) - self.applied), f"not applied: {left}"
+                assert not (left := set(jobs) & self.binding - self.stale), f"never stale: {left}"
+
+            return checked
+
+        return decorate
+
+    def declared(self, client):
+        names = client.call("job_list", [])
+        return {name for name in names if client.call("job_desc", [name])[1][KIND] == self.kind}
+
+    def summary(self):
+        applied, stale = len(self.applied), len(self.stale)
+        return f"{self.kind}: plans of {applied} jobs applied, {stale} stale plans in conflict"
+
+
+class Examples:
+    """`observe()` returns what jobs may change outside the configuration."""
+
+    def __init__(self, cluster, coverage, observe=lambda: None):
+        self.cluster, self.client = cluster, cluster.client
+        self.coverage, self.observe = coverage, observe
+        self._overrides = {}
+
+    def override(self, *jobs, **params):
+        """Replaces parameters in the examples of these jobs."""
+        self._overrides |= dict.fromkeys(jobs, params)
+
+    def params(self, job):
+        example = self.client.call("job_desc", [job])[1][EXAMPLES][0]
+        return example | self._overrides.get(job, {})
+
+    def run(self, job, **more):
+        """Runs the example without a plan, to prepare another."""
+        return self.cluster.exec(job, self.params(job), **more).check()
+
+    def change(self, job, has_effect=None):
+        """Applies one of two plans, which makes the other stale unless the diff is empty.
+
+        With an empty diff, `has_effect(result)` must hold, or else `observe()` must change.
+        """
+        planned, spare = self._plan(job), self._plan(job)
+        config, observed = self._state()
+        result = self._apply(job, planned).check()
+        diff, change = planned.plan["diff"], self.client.info(result.job_id).get("change", [])
+        self._expect(job, "the change", _comparable(change), _comparable(diff))
+        self._expect(job, "the configuration", self._state()[0], _patched(config, change))
+        self.coverage.applied.add(job)
+        if diff:
+            self.coverage.binding.add(job)
+            self._expect_conflict(job, spare)
+        else:
+            is_done = has_effect(result) if has_effect else self.observe() != observed
+            assert is_done, f"{job} has neither a diff nor an effect"
+        return result
+
+    def act(self, job, nodes=None, devices=None, uses=(), outcome="OK", while_running=None):
+        """Applies a plan. `nodes(result)` and `devices(result)` tell what the job has acted on."""
+        planned = self._plan(job)
+        result = self._apply(job, planned, while_running)
+        assert result.name == outcome, f"{job}: {result} {result.output}"
+        acted_on = {
+            "nodes": sorted({int(node) for node in nodes(result)}) if nodes else [],
+            "devices": sorted(devices(result)) if devices else [],
+            "uses": sorted(uses),
+        }
+        targets = {key: sorted(each) for key, each in planned.plan["targets"].items()}
+        self._expect(job, "the list of targets", targets, acted_on)
+        self.coverage.applied.add(job)
+        if any(targets.values()):
+            self.coverage.binding.add(job)
+        return result
+
+    @contextlib.contextmanager
+    def stale(self, *jobs):
+        """Plans the jobs before the block, and expects conflicts from those plans after it."""
+        plans = {job: self._plan(job) for job in jobs}
+        yield
+        for job, planned in plans.items():
+            self._expect_conflict(job, planned)
+
+    def command_nodes(self, result):
+        """The nodes on which the job ran a command."""
+        commands = self.client.info(result.job_id)["commands"]
+        return {each["node"] for each in commands if each["name"] != "config_change"}
+
+    def _state(self):
+        return self.client.config_get(""), self.observe()
+
+    def _plan(self, job):
+        before = self._state()
+        planned = self.client.exec(job, self.params(job), dry_run=True, timeout=PATIENCE)
+        assert planned.plan["plan"] == planned.job_id, f"{job}: {planned.plan}"
+        self._expect(job, "the state after the dry run", self._state(), before)
+        self._expect(job, "the revision of the dry run", planned.revision, None)
+        return planned
+
+    def _apply(self, job, planned, while_running=None):
+        """Gives only the secret parameters again, so that all others come from the plan."""
+        stored = self.client.info(planned.job_id)["parameters"]
+        params = self.params(job)
+        secrets = {key: params[key] for key in params if _is_commitment(stored.get(key))}
+        job_id = self.client.start(job, secrets, plan=planned.job_id)
+        if while_running:
+            while_running(job_id)
+        return self.cluster.result(job_id)
+
+    def _expect_conflict(self, job, planned):
+        before = self._state()
+        try:
+            result = self._apply(job, planned)
+        except tiebeam.Conflict:
+            ending = "CONFLICT"
+        except tiebeam.InvalidParameter as error:
+            ending = repr(error)
+        else:
+            ending = result.name if result.name == "CONFLICT" else repr(result)
+            self._expect(job, "the stale plan's nodes", self.command_nodes(result), set())
+        self._expect(job, "the state after the stale plan", self._state(), before)
+        if self._expect(job, "the end of the stale plan", ending, "CONFLICT"):
+            self.coverage.stale.add(job)
+
+    def _expect(self, job, what, seen, expected):
+        """Notes a fault and goes on, so that one job does not hide the later ones."""
+        if seen != expected:
+            self.coverage.faults.append(f"{job}: {what} is {seen}, not {expected}")
+        return seen == expected
+
+
+def _is_commitment(value):
+    return isinstance(value, dict) and list(value) == ["secret"] and type(value["secret"]) is str
+
+
+def _comparable(diff):
+    """Drops what differs between two runs: commitments of new secrets, and a feed's `after`."""
+
+    def masked(path, value):
+        if _is_commitment(value) or (path[0] == "feeds" and path[2:] == ["after"]):
+            return "generated"
+        if isinstance(value, dict):
+            return {key: masked([*path, key], each) for key, each in value.items()}
+        return value
+
+    return [each | {"value": masked(each["path"].split("/"), each.get("value"))} for each in diff]
+
+
+def _patched(config, change):
+    config = copy.deepcopy(config)
+    for each in change:
+        *parents, last = each["path"].split("/")
+        parent = functools.reduce(dict.__getitem__, parents, config)
+        if each["op"] == "remove":
+            del parent[last]
+        else:
+            parent[last] = each["value"]
+    return config

@@ -1,0 +1,369 @@
+"""For each `act` job's example, the plan's targets are what it acts on, and a stale plan conflicts.
+
+These jobs do not end ok here:
+
+- The `service_*` jobs need systemd, and must not touch a real service. They get an unknown unit and
+  fail, so the test compares the nodes on which `systemctl` ran.
+- `node_add` fails unless a joining node starts it. The test checks that it has no target and adds
+  no node.
+
+The example of `firmware_update` only makes a firmware plan, so the test compares that plan's rows.
+"""
+
+import contextlib
+import getpass
+import itertools
+
+import pytest
+
+from change_control.examples import Coverage, Examples
+from lab import databases
+from lab.bmcs import Idrac, image_bytes
+from lab.cluster import PASSWORD, PORT, need, own_address, wait_for
+from lab.fleet import names_in
+from lab.receiver import Receiver
+from lab.site import open_site
+from lab.vcenter import open_vcenter
+
+coverage = Coverage("act")
+covers = coverage.covers
+SERVICE_JOBS = ("service_start", "service_restart", "service_stop")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def summary():
+    yield
+    print(coverage.summary())
+
+
+def allowing(program):
+    return {"exec.enabled": True, "exec.allow": program, "exec.users": getpass.getuser()}
+
+
+def changed(look):
+    """Returns a function for the keys of `look()` whose values have changed since now."""
+    before = look()
+    return lambda _=None: {key for key, _ in look().items() ^ before.items()}
+
+
+def test_every_job_has_a_case(site):
+    assert coverage.declared(site.cluster.client) == coverage.promised
+
+
+# Nodes
+
+
+@covers("command_run", *SERVICE_JOBS, "debug_collect", "node_restart", "master_change")
+@covers("node_add", "node_demote", "node_promote", "node_remove")
+def test_nodes(make_cluster, tmp_path):
+    need("systemctl")
+    supervised = {"NOTIFY_SOCKET": tmp_path / "no-systemd"}
+    cluster = make_cluster(3, settings=allowing(need("uptime")), environment=supervised)
+
+    def roles():
+        return cluster.output("cluster_info")["members"]
+
+    def daemons():
+        return {node.id: node.process.pid for node in cluster.nodes}
+
+    def supervise(job_id):
+        def has_ended():
+            for node in cluster.nodes:
+                if not node.running:
+                    node.start(wait=False)
+            return cluster.client.wait(job_id, 0.2)
+
+        wait_for("the restarts", has_ended)
+
+    def observe():
+        archives = sorted(cluster.folder.glob("*/data/debug/*"))
+        return roles(), cluster.output("cluster_info")["master"], archives
+
+    examples = Examples(cluster, coverage, observe)
+    examples.override("command_run", argv=[need("uptime")])
+    examples.override(*SERVICE_JOBS, service="tiebeam-test-none")
+    examples.override("node_add", address=f"{own_address()}:{PORT}")
+    with examples.stale("command_run", *SERVICE_JOBS):
+        cluster.output("node_suspend", nid=12)
+    cluster.output("node_resume", nid=12)
+    examples.act("command_run", nodes=examples.command_nodes)
+    for job in SERVICE_JOBS:
+        examples.act(job, nodes=examples.command_nodes, outcome="FAILED")
+    examples.act("debug_collect", nodes=lambda result: result.output["nodes"])
+    examples.act("node_restart", nodes=changed(daemons), while_running=supervise)
+    cluster.output("master_change", nids=[11])
+    examples.act("master_change", nodes=lambda _: [cluster.master().id])
+    examples.act("node_add", nodes=changed(roles), outcome="FAILED")
+    examples.act("node_demote", nodes=changed(roles))
+    examples.act("node_promote", nodes=changed(roles))
+    with examples.stale(
+        "debug_collect", "node_restart", "node_demote", "node_promote", "node_remove"
+    ):
+        examples.act("node_remove", nodes=changed(roles))
+    cluster.output("master_change", nids=[11])
+    with examples.stale("master_change"):
+        cluster.output("node_remove", nid=12)
+
+
+# Devices
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with open_site(tmp_path_factory.mktemp("s"), settings=allowing("/bin/sh")) as site:
+        site.machine("bystander", targets={"BIOS": "1.0"})
+        yield site
+
+
+@pytest.fixture
+def examples(site):
+    """Observes the resets and firmware writes of all machines, and removes the test's devices."""
+
+    def observe():
+        counts = {bmc.name: len(bmc.host.resets) + len(bmc.writes) for bmc in site.farm.bmcs}
+        return {name: count for name, count in counts.items() if count}
+
+    yield Examples(site.cluster, coverage, observe)
+    if added := set(site.cluster.client.config_get("devices")) - {"bystander"}:
+        site.cluster.output("device_remove", devices=sorted(added))
+    site.farm.bmcs[1:] = []
+
+
+def make_stale_by_removal(examples, site, bmc, *jobs):
+    with examples.stale(*jobs):
+        site.cluster.output("device_remove", devices=bmc.name)
+    site.register([bmc])
+
+
+def devices_in(rows):
+    return {name for row in rows for name in names_in(row["devices"])}
+
+
+@covers("device_power", "device_reboot")
+def test_power(examples, site):
+    off, running = site.machine("n0300"), site.machine("n0017")
+    off.host.lose_power()
+    make_stale_by_removal(examples, site, off, "device_power")
+    make_stale_by_removal(examples, site, running, "device_reboot")
+    examples.act("device_power", devices=changed(examples.observe))
+    site.cluster.output("device_set", devices="n0017", ladder=["cycle"])
+    examples.act("device_reboot", devices=changed(examples.observe))
+
+
+@covers("device_run")
+def test_a_program(examples, site, tmp_path):
+    def define(timeout_s):
+        argv = ["/bin/sh", "-c", f'touch "{tmp_path}/$0"', "{name}"]
+        program = {"argv": argv, "acts": True, "timeout_s": timeout_s}
+        site.cluster.output("device_define", {"what": "program", "name": "reimage", "as": program})
+
+    site.machine("n0017")
+    examples.observe = lambda: {file.name: True for file in tmp_path.iterdir()}
+    define(60)
+    with examples.stale("device_run"):
+        define(61)
+    examples.act("device_run", devices=changed(examples.observe), uses=["programs/reimage"])
+
+
+@covers("device_trust", "device_discover", "firmware_snapshot_create")
+def test_all_devices(examples, site):
+    cluster = site.cluster
+
+    def trusted(result):
+        return [name for key in ("pinned", "kept") for name in names_in(result.output.get(key, ""))]
+
+    def in_snapshot(_):
+        rows_by_target = cluster.client.config_get("firmware/snapshots/october/targets")
+        return devices_in(itertools.chain(*rows_by_target.values()))
+
+    new = site.farm.add("new", targets={"BIOS": "1.0"})
+    examples.override(
+        "device_discover", addresses=site.farm.host, port=new.port, credentials=["bmc"]
+    )
+    found = examples.act("device_discover").output
+    assert [system["serial"] for system in found["systems"]] == ["SN-new"]
+    with examples.stale("device_trust", "firmware_snapshot_create"):
+        cluster.output("device_set", devices="new", bmc={"address": new.address})
+    examples.act("device_trust", devices=trusted)
+    examples.act("firmware_snapshot_create", devices=in_snapshot)
+
+
+@covers("firmware_image_load", "firmware_flash")
+def test_an_image(examples, site):
+    cluster, image = site.cluster, "r750-bios-1.15.2"
+    site.machine("web-04", model="R750", targets={"BIOS": "1.0"})
+    site.image("BIOS", "1.0", model="R750")
+    fits = {"models": ["R750"], "targets": ["BIOS"]}
+    (site.depot / "bios.bin").write_bytes(image_bytes("BIOS", "1.15.2", "host"))
+    fields = {"component": "bios", "version": "1.15.2", "fits": fits}
+    examples.override("firmware_image_load", image=image, fields=fields, **{"from": "bios.bin"})
+    assert examples.act("firmware_image_load").output["added"] == [image]
+    cluster.output("device_hold", devices="web-04", why="new firmware")
+    with examples.stale("firmware_flash"):
+        cluster.output("firmware_image_set", image=image, fields={"tags": ["tested"]})
+    uses = [f"firmware/images/{image}"]
+    examples.act("firmware_flash", devices=changed(examples.observe), uses=uses)
+    cluster.output("device_release", devices="web-04")
+
+
+@covers("firmware_update", "firmware_full_update", "device_return")
+def test_updates(examples, site):
+    cluster = site.cluster
+    bmc = site.machine("web-04", model="R2", targets={"BIOS": "1.0"})
+    site.image("BIOS", "1.0", model="R2")
+    site.image("BIOS", "2.0", name="bios-2", model="R2")
+    make_stale_by_removal(examples, site, bmc, "firmware_full_update", "device_return")
+    cluster.output("device_set", devices="bystander", groups=["web"])
+    with examples.stale("firmware_update"):
+        cluster.output("device_set", devices="web-04", groups=["web"])
+    cluster.output("device_set", devices="bystander", groups=[])
+    examples.act("firmware_update", devices=lambda result: devices_in(result.output["rows"]))
+    uses = ["firmware/images/bios-2"]
+    examples.act("firmware_full_update", devices=changed(examples.observe), uses=uses)
+    wait_for("the release", lambda: not site.held("web-04"))
+    both = ["bystander", "web-04"]
+    cluster.output("device_hold", devices=both, why="on loan")
+    examples.observe = lambda: {name: bool(site.held(name)) for name in both}
+    examples.act("device_return", devices=changed(examples.observe))
+    cluster.output("device_release", devices="bystander")
+
+
+@covers("firmware_queue_clear")
+def test_a_job_queue(examples, site):
+    bmcs = [site.machine(name, kind=Idrac) for name in ("web-04", "web-05")]
+    for bmc in bmcs:
+        bmc.add_job()
+    examples.observe = lambda: {bmc.name: len(bmc.jobs) for bmc in bmcs}
+    make_stale_by_removal(examples, site, bmcs[0], "firmware_queue_clear")
+    examples.act("firmware_queue_clear", devices=changed(examples.observe))
+
+
+@covers("vcenter_sync")
+def test_a_vcenter(examples, site, tmp_path):
+    bmc = site.machine("esx")
+    with open_vcenter(tmp_path) as vcenter:
+        vcenter.register(site.cluster)
+        vcenter.host("esx", uuid=bmc.host.resource["UUID"])
+        with examples.stale("vcenter_sync"):
+            site.cluster.output("vcenter_set", name="vc1", credential="bmc")
+        vcenter.register(site.cluster)
+        assert examples.act("vcenter_sync", uses=["vcenters/vc1"]).output["linked"] == "esx"
+
+
+@covers("feed_test")
+def test_a_feed(examples, site):
+    with Receiver() as receiver:
+
+        def tests_by_path():
+            return [post.path for post in receiver.posts if "test" in post.message["type"]]
+
+        examples.observe = tests_by_path
+        site.cluster.output("feed_set", name="ops", to=f"{receiver.url}-old")
+        with examples.stale("feed_test"):
+            site.cluster.output("feed_set", name="ops", to=receiver.url)
+        examples.act("feed_test", uses=["feeds/ops"])
+        [path] = tests_by_path()
+        assert receiver.url.endswith(path)
+        site.cluster.output("feed_remove", name="ops")
+
+
+# Databases
+
+
+class Shop:
+    """The examples' database `shop`, on their volume `pg`."""
+
+    def __init__(self, site):
+        self.site, self.cluster = site, site.cluster
+        self.examples = Examples(site.cluster, coverage, self.postmasters)
+        self.examples.override("st_volume_create", size="512 MiB")
+        self.examples.override("db_create", mem_size="64 MiB", password=PASSWORD)
+        self._delays = itertools.count(1000)
+
+    def postmasters(self):
+        pids = {}
+        for node in self.site.nodes:
+            for file in self.site.disk(node).glob("pg/*/data/postmaster.pid"):
+                # A server may be starting or stopping.
+                with contextlib.suppress(FileNotFoundError, IndexError):
+                    pids[node.id] = file.read_text().split()[0]
+        return pids
+
+    def volume_folders(self):
+        return {node.id: True for node in self.site.nodes if (self.site.disk(node) / "pg").exists()}
+
+    def info(self):
+        return self.cluster.output("db_info", db_name="shop")
+
+    def instances(self):
+        exists = "shop" in self.cluster.client.config_get("").get("databases", {})
+        return {each["node"] for each in self.info()["instances"]} if exists else set()
+
+    def check(self, job, starts_or_stops=()):
+        """Checks a stale plan and a fresh one, which starts or stops servers on these nodes.
+
+        A job acts on the nodes with an instance before or after it, and on those of its commands.
+        """
+        with self.examples.stale(job):
+            self.cluster.output(
+                "db_configure", db_name="shop", volume_move_delay=next(self._delays)
+            )
+        before, servers = self.instances(), changed(self.postmasters)
+
+        def nodes(result):
+            return before | self.instances() | self.examples.command_nodes(result) | servers()
+
+        self.examples.act(job, nodes=nodes, uses=["databases/shop"])
+        wait_for(f"{job} reaches {starts_or_stops}", lambda: servers() >= set(starts_or_stops))
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with databases.open_site(tmp_path) as site:
+        yield Shop(site)
+
+
+@covers("db_create", "db_configure", "db_switchover", "db_failover", "db_restart", "db_stop")
+@covers("db_suspend_nodes", "db_resume_nodes", "db_reset", "db_start", "db_delete")
+@covers("st_volume_create", "st_volume_delete")
+def test_the_life_of_a_database(shop):
+    examples, cluster, everywhere = shop.examples, shop.cluster, {11, 12, 13}
+    examples.act("st_volume_create", nodes=changed(shop.volume_folders))
+    with examples.stale("db_create", "st_volume_delete"):
+        examples.run("st_volume_increase_redundancy")
+    examples.run("st_volume_decrease_redundancy")
+    created = examples.act("db_create", nodes=changed(shop.postmasters), uses=["volumes/pg"])
+    database = databases.Database(shop.site, "shop", created.output)
+    shop.check("db_switchover", [database.wait_complete()[0].id])
+    shop.check("db_failover", [database.wait_complete()[0].id])
+    for job, nodes in [
+        ("db_configure", everywhere),
+        ("db_restart", everywhere),
+        ("db_suspend_nodes", [13]),
+    ]:
+        database.wait_complete()
+        shop.check(job, nodes)
+    shop.check("db_resume_nodes", [13])
+    database.wait_complete()
+    shop.check("db_stop", everywhere)
+    shop.check("db_reset")
+    shop.check("db_start", everywhere)
+    database.wait_complete()
+    examples.run("db_stop")
+    shop.check("db_delete")
+    examples.act("st_volume_delete", nodes=changed(shop.volume_folders), uses=["volumes/pg"])
+    with examples.stale("st_volume_create"):
+        cluster.output("node_remove", nid=13)
+
+
+@covers("db_add_reserve_nodes", "db_remove_reserve_nodes", "db_enlarge")
+def test_a_reserve(shop):
+    shop.examples.run("st_volume_create", nodes=[11, 12])
+    created = shop.examples.run("db_create", nodes=[11, 12], num_active_nodes=2)
+    databases.Database(shop.site, "shop", created.output).wait_complete()
+    shop.check("db_add_reserve_nodes")
+    assert shop.info()["nodes"]["reserve"] == ["n13"]
+    shop.check("db_remove_reserve_nodes")
+    assert shop.info()["nodes"]["reserve"] == []
+    shop.examples.run("db_add_reserve_nodes")
+    shop.check("db_enlarge", [13])

@@ -1,0 +1,190 @@
+"""For each `modify` job's example, the change equals the plan's diff, and a stale plan conflicts.
+
+A job that changes nothing in the configuration has an empty diff, so its plan cannot become stale.
+Its test observes the effect elsewhere.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from change_control.examples import Coverage, Examples
+from lab import databases
+from lab.cluster import Node, lacking, own_address, wait_for
+from lab.neighbour import certificate
+from lab.site import open_site
+
+coverage = Coverage("modify")
+covers = coverage.covers
+
+
+@pytest.fixture(scope="module", autouse=True)
+def summary():
+    yield
+    print(coverage.summary())
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with databases.open_site(tmp_path_factory.mktemp("c")) as site:
+        yield site.cluster
+
+
+@pytest.fixture
+def examples(cluster):
+    return Examples(cluster, coverage)
+
+
+def change_each(examples, jobs):
+    for job in jobs.split():
+        examples.change(job)
+
+
+def test_every_job_has_a_case(cluster):
+    assert coverage.declared(cluster.client) == coverage.promised
+
+
+@covers("config_set", "config_merge", "config_undo", "config_rollback", "config_delete")
+@covers("config_schema_set")
+def test_values(examples):
+    first = examples.change("config_set")
+    examples.override("config_undo", revision=examples.change("config_merge").revision)
+    examples.change("config_undo")
+    examples.run("config_merge")
+    examples.override("config_rollback", revision=first.revision)
+    change_each(examples, "config_rollback config_delete config_schema_set")
+
+
+@covers("config_confirm", "config_revert")
+def test_confirmations(examples, cluster):
+    examples.observe = lambda: str(cluster.output("cluster_info")).count("app/risky")
+    for job in ("config_confirm", "config_revert"):
+        params = {"path": "app/risky", "value": job}
+        risky = cluster.client.exec("config_set", params, confirm_within_s=3600)
+        examples.override(job, job_id=risky.job_id)
+        examples.change(job)
+
+
+@covers("general_settings", "job_retention", "feed_set", "feed_remove")
+def test_settings_and_feeds(examples):
+    change_each(examples, "general_settings job_retention feed_set feed_remove")
+
+
+@covers("group_create", "group_delete", "user_create", "user_passwd", "user_modify", "user_delete")
+def test_users_and_groups(examples, cluster):
+    change_each(examples, "group_create group_delete user_create user_passwd")
+    cluster.output("user_modify", username="alice", login_enabled=True)
+    change_each(examples, "user_modify user_delete")
+
+
+@covers("schedule_add", "schedule_pause", "schedule_resume", "schedule_remove")
+def test_schedules(examples):
+    change_each(examples, "schedule_add schedule_pause schedule_resume schedule_remove")
+
+
+@covers("credential_set", "credential_remove", "device_define", "device_undefine")
+@covers("device_import", "device_hold", "device_release", "device_set", "device_remove")
+def test_devices(examples):
+    examples.override("device_import", text=f"{own_address()} n0017 tc-worker-1\n")
+    examples.override("device_set", address=own_address())
+    change_each(examples, "credential_set credential_remove device_define device_undefine")
+    change_each(examples, "device_import device_hold device_release device_set device_remove")
+
+
+@covers("permit_issue", "permit_revoke")
+def test_permits(examples, cluster):
+    cluster.user("bob", "exausers")
+    cluster.output("device_set", devices="lent", address=own_address(), labels={"rack": "r1"})
+    examples.observe = lambda: cluster.output("permit_list")
+    examples.override("permit_revoke", permit=examples.change("permit_issue").output["permit"])
+    examples.change("permit_revoke")
+
+
+@covers("remote_volume_add", "remote_volume_remove", "vcenter_set", "vcenter_remove")
+def test_servers_of_others(examples, cluster):
+    examples.override("remote_volume_add", url=f"https://{own_address()}/fw")
+    added = examples.change("remote_volume_add").output
+    examples.override("remote_volume_remove", remote_volume_name=added["name"])
+    examples.override("vcenter_set", address=own_address())
+    cluster.output("credential_set", name="vc", user="ops", secret="of-the-vcenter")
+    change_each(examples, "remote_volume_remove vcenter_set vcenter_remove")
+
+
+@covers("st_volume_increase_redundancy", "st_volume_decrease_redundancy")
+def test_data_volumes(examples):
+    examples.run("st_volume_create", size="512 MiB")
+    change_each(examples, "st_volume_increase_redundancy st_volume_decrease_redundancy")
+
+
+@covers("node_label", "node_modify", "node_suspend", "node_resume")
+def test_nodes(examples):
+    change_each(examples, "node_label node_modify node_suspend node_resume")
+
+
+@covers("node_token")
+def test_a_join_token(make_cluster):
+    cluster = make_cluster()
+
+    def admits_a_node(result):
+        token, master = result.output["token"], cluster.master().address
+        Node(cluster.folder, 12).create("join", "--master", master, "--token", "-", stdin=token)
+        return "12" in cluster.output("cluster_info")["members"]
+
+    Examples(cluster, coverage).change("node_token", admits_a_node)
+
+
+@covers("lock_release")
+def test_locks_in_doubt(examples, cluster):
+    silent = next(node for node in reversed(cluster.nodes) if node is not cluster.master())
+    silent.pause()
+    try:
+        params = {"service": "tiebeam-test-none", "nodes": [silent.id]}
+        in_doubt = cluster.client.start("service_restart", params, deadline_s=1)
+        assert cluster.result(in_doubt).name == "INDETERMINATE"
+        examples.observe = lambda: [lock["job"] for lock in cluster.output("lock_list")]
+        examples.override("lock_release", job_id=in_doubt)
+        examples.change("lock_release")
+    finally:
+        silent.resume()
+
+
+@covers("firmware_image_set", "firmware_image_delete", "firmware_snapshot_delete")
+def test_firmware(tmp_path):
+    with open_site(tmp_path) as site:
+        examples = Examples(site.cluster, coverage)
+        site.machine(targets={"BIOS": "1.0"})
+        for version in ("1.13.2", "1.15.2"):
+            site.image("BIOS", version, name=f"r750-bios-{version}")
+        examples.run("firmware_snapshot_create")
+        change_each(examples, "firmware_image_set firmware_image_delete firmware_snapshot_delete")
+
+
+@covers("cert_update")
+def test_a_certificate(make_cluster, tmp_path):
+    cluster = make_cluster()
+    certificate(tmp_path, cluster.nodes[0].host)
+    pem = {name: (tmp_path / f"{name}.pem").read_text() for name in ("cert", "key", "authority")}
+    (tmp_path / "both.pem").write_text(cluster.ca_file.read_text() + pem["authority"])
+    cluster.ca_file = tmp_path / "both.pem"
+    cluster.client = cluster.connect()
+    examples = Examples(cluster, coverage)
+    examples.override("cert_update", cert=pem["cert"], key=pem["key"], ca=pem["authority"])
+    examples.change("cert_update")
+
+
+@covers("clock_accept")
+def test_a_clock_that_has_jumped(make_cluster, tmp_path):
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    offset = tmp_path / "offset"
+    offset.write_text("+0")
+    faked = {"LD_PRELOAD": library or lacking("libfaketime"), "FAKETIME_TIMESTAMP_FILE": offset}
+    faked |= {"FAKETIME_DONT_FAKE_MONOTONIC": 1, "FAKETIME_NO_CACHE": 1}
+    cluster = make_cluster(environment=faked)
+
+    def is_suspect():
+        return "clock" in str(cluster.output("cluster_info")["health"]["problems"])
+
+    (tmp_path / "later").write_text("+10m")
+    (tmp_path / "later").replace(offset)
+    wait_for("a suspect clock", is_suspect)
+    Examples(cluster, coverage, is_suspect).change("clock_accept")
