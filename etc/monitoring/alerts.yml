@@ -237,6 +237,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The database has elected a primary. Run tiebeam what-happened with its name.
+      - alert: TiebeamDatabaseArchiveFailing
+        expr: max by (job, database) (tiebeam_database_archive_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: New commits cannot be restored from the backups. Run tiebeam databases.
+      - alert: TiebeamDatabaseBackupOld
+        expr: time() - max by (job, database) (tiebeam_database_backup_end_seconds) > 8 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The newest backup is over 8 days old. Run tiebeam exec schedule_list.
       - alert: TiebeamDatabaseDiskLow
         expr: >-
           tiebeam_database_free_bytes / tiebeam_database_disk_bytes < 0.1

@@ -43,9 +43,12 @@ pub const DATABASE_CHANGES: u32 = 11;
 /// schedules.
 pub const CHANGE_CONTROL: u32 = 12;
 
+/// From this feature level on, a database can be backed up, restored and upgraded.
+pub const BACKUPS: u32 = 13;
+
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = CHANGE_CONTROL + 1;
+pub const NEXT: u32 = BACKUPS + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

@@ -226,8 +226,9 @@ pub fn check_kwargs_supported(
     if level >= feature_level::CHANGE_CONTROL {
         return Ok(());
     }
-    // An older master would run the job for real.
-    if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.has_preview {
+    // An older master would run the job for real. It previews only jobs on devices and firmware.
+    let had_preview = declaration.has_preview && declaration.since_level < feature_level::DATABASES;
+    if kwargs.dry_run && declaration.kind == Kind::Act && !had_preview {
         let message = format!("{} has no dry run", declaration.name);
         return Err(RpcError { message, ..RpcError::not_in_this_version("dry_run") });
     }

@@ -114,7 +114,11 @@ impl PlanToApply {
             (true, false) => format!("{name} is no longer affected"),
             (false, _) => format!("{name} would be affected too"),
         };
-        Err(format!("the plan {} is stale: {difference}; nothing was done, so plan again", self.id))
+        Err(self.stale_message(&difference))
+    }
+
+    pub fn stale_message(&self, difference: &str) -> String {
+        format!("the plan {} is stale: {difference}; nothing was done, so plan again", self.id)
     }
 }
 

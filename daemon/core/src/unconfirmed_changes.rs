@@ -8,7 +8,9 @@ use crate::config_transaction::contains_sealed_key;
 use crate::config_tree::{ConfigTree, Hash};
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::live_job::{Job, parse_job_id};
+use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
+use crate::schedules;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -19,6 +21,13 @@ use tiebeam_proto::time::Time;
 pub const CONFIRM_WITHIN_MAX_S: u64 = 86_400;
 /// This many changes can wait for a confirmation.
 pub const UNCONFIRMED_MAX: usize = 100;
+/// The limit for a user outside `exaadm`.
+const UNCONFIRMED_PER_USER_MAX: usize = 10;
+/// The key in a dry run's plan that holds its [`irreversible_effect`].
+pub const IRREVERSIBLE_KEY: &str = "irreversible";
+pub(crate) const USER_DELETION: &str = "the deletion of a user";
+/// The nodes create and delete files by these sections, and a revert cannot bring files back.
+const SECTIONS_WITH_FILES: [&str; 3] = ["databases", "firmware", "volumes"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnconfirmedChange {
@@ -72,12 +81,55 @@ impl UnconfirmedChange {
         self.paths.iter().any(has_secret)
     }
 
-    pub(crate) fn overlaps(&self, other: &ConfigPath) -> bool {
-        self.paths.iter().any(|own| {
-            let own = ConfigPath::from_unchecked(&own.path);
-            own.covers(other) || other.covers(&own)
+    /// The first own path that a change at `other` would interfere with.
+    pub(crate) fn overlapping_path(&self, other: &str) -> Option<&str> {
+        let other = indivisible_path(other);
+        self.paths.iter().map(|own| own.path.as_str()).find(|own| {
+            let own = indivisible_path(own);
+            own.covers(&other) || other.covers(&own)
         })
     }
+}
+
+/// Widens a path inside a schedule to that schedule. A mix of two versions of a schedule could run
+/// one user's job with another user's rights.
+fn indivisible_path(path: &str) -> ConfigPath {
+    let at = ConfigPath::from_unchecked(path);
+    if at.section() != schedules::SECTION {
+        return at;
+    }
+    at.segments().take(2).fold(ConfigPath::root(), |parent, name| parent.child(&name))
+}
+
+/// Names the first effect of a job that a revert could not undo.
+pub fn irreversible_effect(
+    writes: &[PlannedStateWrite],
+    changes: &[Change],
+) -> Option<&'static str> {
+    let of_change = |change: &Change| match ConfigPath::parse(&change.path) {
+        Err(_) => Some("a change of so long a path"),
+        Ok(at) if SECTIONS_WITH_FILES.contains(&at.section()) => {
+            Some("a change of files on the nodes")
+        }
+        Ok(at) => (at.section() == "users" && at.depth() == 2 && change.value.is_none())
+            .then_some(USER_DELETION),
+    };
+    let of_write = |write: &PlannedStateWrite| match write {
+        PlannedStateWrite::Set { .. } | PlannedStateWrite::Remove { .. } => None,
+        PlannedStateWrite::Credential { .. } | PlannedStateWrite::CredentialRemove { .. } => {
+            Some("a change of a password")
+        }
+        PlannedStateWrite::JoinToken { .. } | PlannedStateWrite::JoinTokenUsed { .. } => {
+            Some("a join token")
+        }
+        PlannedStateWrite::Permit { .. } | PlannedStateWrite::PermitRevoke { .. } => {
+            Some("a change of permits")
+        }
+        PlannedStateWrite::LockRelease { .. }
+        | PlannedStateWrite::ClockAccept { .. }
+        | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),
+    };
+    changes.iter().find_map(of_change).or_else(|| writes.iter().find_map(of_write))
 }
 
 /// The message for a job id that has no unconfirmed change.
@@ -95,6 +147,20 @@ impl State {
         self.unconfirmed.get(&sequence).filter(|change| *change.job == *job)
     }
 
+    /// Checks that `user` may add an unconfirmed change. Half of the places are kept for `exaadm`.
+    pub(crate) fn check_unconfirmed_limit(&self, user: &str) -> Result<(), String> {
+        let all = self.unconfirmed.len();
+        let own = self.unconfirmed.values().filter(|change| *change.user == *user).count();
+        let is_admin = self.can_cancel_any_job(user);
+        if !is_admin && own >= UNCONFIRMED_PER_USER_MAX {
+            return Err(format!("{own} of your changes wait for a confirmation; confirm some"));
+        }
+        if all >= if is_admin { UNCONFIRMED_MAX } else { UNCONFIRMED_MAX / 2 } {
+            return Err(format!("{all} changes wait for a confirmation; confirm some"));
+        }
+        Ok(())
+    }
+
     /// Starts the countdown of a change. Call it before `config` replaces the configuration.
     pub(crate) fn add_unconfirmed_change(
         &mut self,
@@ -102,11 +168,20 @@ impl State {
         within_s: u64,
         (config, changes): (&ConfigTree, &[Change]),
     ) {
-        let path = |change: &Change| {
+        // The first schedule adds its whole section, which must stay free for other schedules.
+        let own_paths = |change: &Change| {
             let at = ConfigPath::from_unchecked(&change.path);
+            match change.value.as_ref().and_then(Value::as_object) {
+                Some(entries) if change.path == schedules::SECTION => {
+                    entries.keys().map(|name| at.child(name)).collect()
+                }
+                _ => vec![at],
+            }
+        };
+        let path = |at: ConfigPath| {
             let old = self.config.get(&at).map(|node| node.to_sealed_value());
             UnconfirmedPath {
-                path: change.path.clone(),
+                path: at.as_str().to_owned(),
                 old: old.map_or(PreviousValue::Absent, PreviousValue::Sealed),
                 written: config.get(&at).map(|node| node.hash()),
             }
@@ -119,7 +194,7 @@ impl State {
             deadline_us: self.clock_us.saturating_add(within_us),
             confirm_by: Time(self.wall.0.saturating_add_unsigned(within_us)),
             is_clock_suspect: self.wall_clock_expiry(within_us).is_none(),
-            paths: changes.iter().map(path).collect(),
+            paths: changes.iter().flat_map(own_paths).map(path).collect(),
         };
         job.add_to_result_plan("confirm_by", json!(change.confirm_by));
         self.unconfirmed.insert(job.sequence, change);

@@ -1,7 +1,9 @@
 //! The JSON lines between the daemon and the agent of an instance. Fields are only added.
 
+use crate::backup_requests::BackupStore;
 use crate::database_config::ResolvedDatabase;
 use crate::node_requests::DatabaseNodeSettings;
+use crate::wal_archive::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -67,6 +69,8 @@ pub struct PostgresAgentInput {
     pub hosts: BTreeMap<u32, String>,
     pub parameters: BTreeMap<String, String>,
     pub superuser_password: String,
+    /// The name and the store of the WAL archive that is in use.
+    pub archive: Option<(String, BackupStore)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +143,8 @@ pub struct InstanceStatus {
     pub disk_bytes: Option<[u64; 2]>,
     /// Directories with obsolete data.
     pub set_aside: Vec<PathBuf>,
+    /// Present on a primary that archives its WAL.
+    pub archiver: Option<WalArchiverStatus>,
 }
 
 /// The master's knowledge of one instance.

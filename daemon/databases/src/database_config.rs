@@ -1,6 +1,7 @@
 //! The configuration sections `volumes` and `databases`, which hold what users chose.
 
 use crate::size_units::parse_size;
+use crate::wal_archive::WalArchiveConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,11 @@ pub struct DatabaseConfig {
     pub owner: [u32; 2],
     /// Seconds for which an active node may be offline before a reserve should replace it.
     pub volume_move_delay: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<WalArchiveConfig>,
+    /// The time at which the newest backup ended, in seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_end_s: Option<i64>,
 }
 
 impl DatabaseConfig {

@@ -46,6 +46,7 @@ impl DatabaseHealth {
             problems.push(self.describe_outage(cluster, state));
         } else if self.run_state() == DatabaseRunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
+            problems.extend(self.archive_problem());
             problems.extend(self.describe_node_lists(cluster, state));
             problems.extend(self.describe_pending_restart());
         }

@@ -9,6 +9,8 @@
 
 pub mod agent_protocol;
 pub mod agent_rules;
+pub mod backup_catalog;
+pub mod backup_requests;
 pub mod database_config;
 pub mod database_health;
 pub mod database_problems;
@@ -17,3 +19,4 @@ pub mod node_changes;
 pub mod node_requests;
 pub mod server_parameters;
 pub mod size_units;
+pub mod wal_archive;

@@ -1,5 +1,7 @@
 //! The one-off requests that jobs send to a node: an inspection, and commands on directories.
 
+use crate::backup_requests::{BackupStoreOperation, LocalInstance, UpgradeOptions};
+use crate::database_config::ResolvedDatabase;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -69,9 +71,53 @@ pub enum VolumeOperation {
     RemoveInstance {
         directory: String,
     },
+    Store {
+        remote_volume: String,
+        operation: BackupStoreOperation,
+    },
+    /// Changes nothing, and prints the percentage that the instance's running backup has copied.
+    BackupProgress {
+        directory: String,
+    },
+    /// Commits on the running primary, and waits until that commit is archived. A restore to a time
+    /// needs a later commit.
+    ArchiveCommit(LocalInstance),
+    /// Changes no data, and prints an `UpgradeCheck`.
+    CheckUpgrade(UpgradeOptions),
+    /// Creates a seed directory with the stopped instance's data in a newer version.
+    Upgrade(UpgradeOptions),
 }
 
-/// The options for creating an empty data directory.
+impl VolumeOperation {
+    /// Whether the operation may run without being a job's logged command.
+    pub fn is_query(&self) -> bool {
+        use VolumeOperation::{
+            BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
+        };
+        matches!(
+            self,
+            Inspect { .. }
+                | CheckParameters { .. }
+                | CheckStart { .. }
+                | BackupProgress { .. }
+                | CheckUpgrade(_)
+                | Store { operation: BackupStoreOperation::List { .. }, .. }
+        )
+    }
+
+    /// The time that the operation may take, in seconds.
+    pub fn timeout_s(&self) -> u64 {
+        match self {
+            VolumeOperation::CheckUpgrade(_) => 300,
+            VolumeOperation::Store { .. } if self.is_query() => 55,
+            VolumeOperation::Store { .. } | VolumeOperation::Upgrade(_) => 7 * 86_400,
+            _ if self.is_query() => 30,
+            _ => 3_600,
+        }
+    }
+}
+
+/// The options for creating a new data directory.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct FirstInstanceOptions {
     pub directory: String,
@@ -82,6 +128,20 @@ pub struct FirstInstanceOptions {
     /// If this is `None`, the node's daemon fills in the stored password.
     pub admin_password: Option<String>,
     pub parameters: BTreeMap<String, String>,
+}
+
+impl FirstInstanceOptions {
+    /// The options for new data of an existing database, which keeps its password.
+    pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
+        FirstInstanceOptions {
+            directory: database.directory_name(),
+            job,
+            version,
+            database: database.name.clone(),
+            admin_password: None,
+            parameters: database.tuning_parameters(),
+        }
+    }
 }
 
 impl std::fmt::Debug for FirstInstanceOptions {

@@ -13,7 +13,6 @@ use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
 
-const COMMAND_TIMEOUT_S: u64 = 3600;
 const DEFAULT_OWNER: [u32; 2] = [500, 500];
 const IGNORED: &str = "accepted for ConfD's scripts, and ignored with a warning";
 
@@ -172,10 +171,20 @@ impl<'a> VolumeRequester<'a> {
         node: u32,
         operation: VolumeOperation,
     ) -> Result<(), JobError> {
+        self.run_command_for_output(verb, node, operation).await.map(drop)
+    }
+
+    /// Like [`Self::run_command`], and returns the command's output.
+    pub(crate) async fn run_command_for_output(
+        &self,
+        verb: &str,
+        node: u32,
+        operation: VolumeOperation,
+    ) -> Result<String, JobError> {
         let request = CommandRequest {
             key: format!("{verb}-n{node}"),
             node,
-            timeout_s: COMMAND_TIMEOUT_S,
+            timeout_s: operation.timeout_s(),
             own: true,
             volume: Some(Box::new(self.request(operation))),
             ..CommandRequest::default()
@@ -185,7 +194,7 @@ impl<'a> VolumeRequester<'a> {
         let name = self.run.state().node_name(node);
         let text = format!("{name}: {}", last_line.unwrap_or(&record.result));
         match record.result.as_str() {
-            "ok" => Ok(()),
+            "ok" => Ok(record.output),
             "cancelled" => Err(JobError::Cancelled(text)),
             "indeterminate" => Err(JobError::Indeterminate(text)),
             _ => Err(JobError::Failed(text)),

@@ -423,4 +423,7 @@ pub trait DatabaseAccess: Send + Sync {
     ) -> BoxFuture<'static, Result<Value, String>>;
     /// Writes a failover step to the log, and waits until it is applied or refused.
     fn propose_step(&self, step: DatabaseStepProposal) -> BoxFuture<'static, Result<(), JobError>>;
+
+    /// Cancels the backup job with this sequence number, in the name of `user`.
+    fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
 }

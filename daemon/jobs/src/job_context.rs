@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::config_transaction::ConfigDraft;
+use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{DerivedSecretRef, JobPlan, PlannedStateWrite};
+use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, irreversible_effect};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
 use tiebeam_proto::Outcome;
@@ -393,12 +395,18 @@ impl Run {
 }
 
 fn dry_run_plan(draft: &ConfigDraft) -> JobPlan {
-    let plan = json!({
+    let changes = draft.changes();
+    let mut plan = json!({
         "base_revision": draft.base_state().revision,
-        "diff": draft.changes(),
+        "diff": changes,
         "commands": [],
         "locks": [],
     });
     let done = draft.clone().into_ok_plan(None);
+    if draft.base_state().feature_level >= feature_level::CHANGE_CONTROL
+        && let Some(what) = irreversible_effect(&done.writes, &changes)
+    {
+        plan[IRREVERSIBLE_KEY] = json!(what);
+    }
     JobPlan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
 }

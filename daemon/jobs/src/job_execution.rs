@@ -45,6 +45,6 @@ fn check_planned_targets(job: &Job, run: &Run) -> Result<(), JobError> {
     let plan = live.plan_to_apply().filter(|_| job.declaration.kind == Kind::Act && !has_begun);
     let Some(plan) = plan else { return Ok(()) };
     let targets = resolve_targets(job, run)
-        .map_err(|why| JobError::Conflict(format!("the plan {} is stale: {why}", plan.id)))?;
+        .map_err(|why| JobError::Conflict(plan.stale_message(&why.to_string())))?;
     plan.check_unchanged(&PlanFingerprint::of_targets(&targets)).map_err(JobError::Conflict)
 }

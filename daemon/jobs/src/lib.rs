@@ -11,6 +11,7 @@
 //! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
 //! each other, although `firmware` and `storage` build on `devices`.
 
+mod backup_stores;
 mod catalogue;
 mod certificates;
 mod cluster;

@@ -1,6 +1,8 @@
 //! Finds the record behind a plan's id, for saved dry runs and for firmware updates alike.
 
 use crate::environment_traits::HistoryAccess;
+use crate::firmware::firmware_update::APPLY_PARAMS;
+use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -12,6 +14,12 @@ pub const FIRMWARE_UPDATE: &str = "firmware_update";
 pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>> {
     let is_plan = |record: &Arc<JobRecord>| record.mode == Mode::DryRun || is_firmware_plan(record);
     history.job_record(id).filter(|record| record.outcome == Some(Outcome::Ok)).filter(is_plan)
+}
+
+/// The parameters for applying that a firmware plan's call had. Only a dry run with `unseen` has
+/// any.
+pub fn firmware_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
+    record.parameters.iter().filter(|(name, _)| APPLY_PARAMS.contains(&name.as_str()))
 }
 
 /// Whether the record lists the firmware that an update would write.

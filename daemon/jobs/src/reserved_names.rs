@@ -48,14 +48,12 @@ const FAMILIES: [&str; 5] = [
 
 /// ConfD's jobs that Tiebeam does not have, each with a hint. A name that ends with `_` is a
 /// prefix, and the first match counts.
-const UNSUPPORTED: [(&str, &str); 21] = [
+const UNSUPPORTED: [(&str, &str); 19] = [
     ("affinity_reset", "use node_modify"),
     ("conn_get_remote_nid", "use node_list"),
-    ("db_backup_", NO_BACKUPS),
-    ("db_backups_delete", NO_BACKUPS),
+    ("db_backup_delete_unusable", "the next backup removes unfinished ones"),
     ("db_configure_kerberos", "databases take passwords only"),
-    ("db_restore", NO_BACKUPS),
-    ("db_snapshot_", NO_BACKUPS),
+    ("db_snapshot_", "use db_backup_start"),
     ("dlhc_config_add", "Tiebeam has no lakehouse"),
     ("infra_", "Tiebeam has no cloud resources"),
     ("license_", "Tiebeam needs no licence"),
@@ -72,7 +70,6 @@ const UNSUPPORTED: [(&str, &str); 21] = [
     ("update_system", "install the package, then use node_restart"),
 ];
 const USE_RESERVES: &str = "use db_add_reserve_nodes, then db_enlarge or db_suspend_nodes";
-const NO_BACKUPS: &str = "use pg_dump and pg_restore with `connect` of db_info";
 const VOLUME_IS_DIRECTORY: &str =
     "a volume is a directory on a disk of the setting databases.disks";
 

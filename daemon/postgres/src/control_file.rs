@@ -37,6 +37,10 @@ impl ControlFile {
         self.field("Database cluster state:").unwrap_or_default()
     }
 
+    pub(crate) fn timeline(&self) -> Option<u32> {
+        self.field("Latest checkpoint's TimeLineID:")?.parse().ok()
+    }
+
     /// Options for the limits that are higher in this file than in `parameters`.
     pub(crate) fn raised_limits(&self, parameters: &BTreeMap<String, String>) -> Vec<String> {
         let option = |(name, label, default)| {

@@ -102,6 +102,25 @@ impl InstanceDirectory {
         self.data.join("global/pg_control").exists()
     }
 
+    /// The major version of PostgreSQL that wrote the data.
+    pub(crate) fn data_version(&self) -> Option<u32> {
+        fs::read_to_string(self.data.join("PG_VERSION")).ok()?.trim().parse().ok()
+    }
+
+    /// Lets `build` fill a new data directory, and makes that the job's seed. After an error nothing
+    /// is left of it.
+    pub(crate) fn build_seed<T>(
+        &self,
+        job: &str,
+        build: impl FnOnce(&Path) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let new = self.root.join("seed.new");
+        remove_tree(&new)?;
+        let built = build(&new).inspect_err(|_| drop(remove_tree(&new)))?;
+        self.rename(&new, &self.seed(job))?;
+        Ok(built)
+    }
+
     /// The data directory that this job created, until the agent moves it into place.
     pub(crate) fn seed(&self, job: &str) -> PathBuf {
         self.root.join(format!("seed-{job}"))

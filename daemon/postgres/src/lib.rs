@@ -6,26 +6,33 @@
 //! and no cluster key. Errors are returned as text for the operator.
 
 mod agent;
+mod backup;
+mod backup_listing;
 mod control_file;
 mod crash_recovery;
 mod create_instance;
 mod daemon_pipes;
 mod disk_monitor;
 mod instance_directory;
+mod major_upgrade;
 mod parameter_checks;
+mod pgbackrest;
 mod primary_connection;
 pub mod programs;
 mod psql_session;
+mod restore;
 mod server_config;
 mod server_log;
 mod server_process;
 mod system_user;
 mod timeline_files;
 mod volume_requests;
+mod wal_archiver;
 
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
+use tiebeam_databases::backup_requests::BackupStore;
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 
 /// The first argument of `tiebeamd` that selects this program.
@@ -40,6 +47,9 @@ pub struct VolumeRequestInput {
     /// The address on which the node's instances listen.
     pub listen: std::net::IpAddr,
     pub request: VolumeNodeRequest,
+    /// The remote volume that the request names.
+    #[serde(default)]
+    pub store: Option<BackupStore>,
 }
 
 /// Returns a closure that describes a failed operation on a path.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VERSION_MIN};
 
 /// The directory with the programs of one major version.
@@ -52,13 +52,12 @@ impl PostgresPrograms {
         version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
     }
 
-    /// A command with a clean environment and English messages.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.0
+    }
+
     pub(crate) fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.0.join(program));
-        command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/bin:/bin");
-        command.current_dir(Path::new("/"));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        command
+        clean_command(&self.0.join(program))
     }
 
     /// A `psql` that prints bare values and never asks for a password.
@@ -70,14 +69,43 @@ impl PostgresPrograms {
     }
 }
 
-/// Runs a program with a short `input`. Returns its output, or the end of its error output.
-pub(crate) fn run_to_end(command: &mut Command, input: &str) -> Result<String, String> {
+/// Finds pgBackRest in the directories of `databases.programs`, or in the usual ones.
+pub(crate) fn find_pgbackrest(settings: &DatabaseNodeSettings) -> Result<PathBuf, String> {
+    let directories = settings.programs.iter().cloned().chain(usual_directories());
+    let mut paths = directories.map(|directory| directory.join("pgbackrest"));
+    paths
+        .find(|path| path.is_file())
+        .ok_or_else(|| "pgBackRest is not installed; on Debian: apt install pgbackrest".to_owned())
+}
+
+/// A command with a clean environment and English messages.
+pub(crate) fn clean_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/bin:/bin");
+    command.current_dir(Path::new("/"));
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command
+}
+
+/// Quotes a path for `sh`.
+pub(crate) fn shell_word(path: &Path) -> String {
+    format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"))
+}
+
+/// Runs a program with a short `input`, and collects both of its outputs.
+pub(crate) fn run_for_output(command: &mut Command, input: &str) -> Result<Output, String> {
     let program = PathBuf::from(command.get_program());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(crate::cannot("run", &program))?;
     // A program that ends without reading its input says why in its error output.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-    let output = child.wait_with_output().map_err(crate::cannot("wait for", &program))?;
+    child.wait_with_output().map_err(crate::cannot("wait for", &program))
+}
+
+/// Runs a program with a short `input`. Returns its output, or the end of its error output.
+pub(crate) fn run_to_end(command: &mut Command, input: &str) -> Result<String, String> {
+    let program = PathBuf::from(command.get_program());
+    let output = run_for_output(command, input)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -3,6 +3,7 @@
 //! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
 
 use crate::instance_directory::InstanceDirectory;
+use crate::wal_archiver::WalArchiveMode;
 use crate::{cannot, control_file};
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,10 +30,9 @@ const DEFAULTS: [(&str, &str); 5] = [
 ];
 
 /// Parameters that failover and security depend on.
-const FIXED: [(&str, &str); 12] = [
+const FIXED: [(&str, &str); 11] = [
     // Switching `archive_mode` on later would need a restart.
     ("archive_mode", "on"),
-    ("archive_command", "true"),
     ("hot_standby", "on"),
     ("log_filename", "postgresql-%a.log"),
     ("logging_collector", "on"),
@@ -112,7 +112,7 @@ fn role_parameters(
 
 /// Replaces a file unless it has this content. Returns whether it changed. The file is not synced,
 /// because the agent writes it again before every start.
-fn replace_if_different(path: &Path, text: &str) -> Result<bool, String> {
+pub(crate) fn replace_if_different(path: &Path, text: &str) -> Result<bool, String> {
     if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(false);
     }
@@ -127,11 +127,14 @@ pub(crate) fn write_config(
     directory: &InstanceDirectory,
     input: &PostgresAgentInput,
     settings: &ReplicationSettings,
+    archive_mode: &WalArchiveMode,
 ) -> Result<bool, String> {
     write_password_file(directory, input)?;
     let path = |name: &str| directory.root.join(name).to_string_lossy().into_owned();
     let mut own = role_parameters(directory, input, settings);
     own.extend([
+        ("archive_command", archive_mode.prepare(directory, input)?),
+        ("archive_timeout", if input.archive.is_some() { "60s" } else { "0" }.to_owned()),
         ("hba_file", path("pg_hba.conf")),
         ("ident_file", path("pg_ident.conf")),
         ("listen_addresses", input.listen.clone()),

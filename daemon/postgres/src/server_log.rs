@@ -48,15 +48,28 @@ impl ServerLogOffset {
         let mut bytes = fs::read(logs.join(STARTUP_LOG)).unwrap_or_default();
         if let Some((path, length)) = ServerLogOffset::at_end(logs).0 {
             let known = self.0.as_ref().filter(|(known, at)| *known == path && *at <= length);
-            let from = known.map_or(0, |(_, at)| *at).max(length.saturating_sub(TAIL_BYTES));
-            let mut file = File::open(path).ok()?;
-            file.seek(SeekFrom::Start(from)).ok()?;
-            file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+            bytes.extend(read_tail(&path, known.map_or(0, |(_, at)| *at), length));
         }
         let text = String::from_utf8_lossy(&bytes);
         let causes = text.lines().filter(|line| !CONSEQUENCES.iter().any(|c| line.contains(c)));
         last_error_line(&Vec::from_iter(causes).join("\n"))
     }
+}
+
+/// The end of the server's newest log.
+pub(crate) fn newest_lines(logs: &Path) -> String {
+    let tail = ServerLogOffset::at_end(logs).0.map(|(path, length)| read_tail(&path, 0, length));
+    String::from_utf8_lossy(&tail.unwrap_or_default()).into_owned()
+}
+
+/// The bytes of a file from the offset `from`, but only the last [`TAIL_BYTES`] of them.
+fn read_tail(path: &Path, from: u64, length: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _ = File::open(path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(from.max(length.saturating_sub(TAIL_BYTES))))?;
+        file.take(TAIL_BYTES).read_to_end(&mut bytes)
+    });
+    bytes
 }
 
 pub(crate) fn unix_time_us() -> i64 {

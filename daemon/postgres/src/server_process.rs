@@ -32,12 +32,17 @@ pub(crate) struct PostmasterProcess {
 }
 
 fn belongs_to_server(pid: u32, data: &Path) -> bool {
+    is_program_in_directory(pid, "postgres", data)
+}
+
+fn is_program_in_directory(pid: u32, program: &str, data: &Path) -> bool {
     let is_in_data = |cwd: PathBuf| {
         let cwd = cwd.to_string_lossy();
         Path::new(cwd.trim_end_matches(" (deleted)")) == data
     };
     fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(is_in_data)
-        && fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "postgres\n")
+        && fs::read_to_string(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| name.trim_end() == program)
 }
 
 pub(crate) fn send_signal(pid: u32, signal: Signal) {
@@ -78,10 +83,10 @@ impl PostmasterProcess {
         stat.is_some_and(|stat| stat.contains(") T "))
     }
 
-    fn server_processes(&self) -> Vec<u32> {
+    fn processes_of(&self, program: &str) -> Vec<u32> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| belongs_to_server(*pid, &self.data)).collect()
+        pids.filter(|pid| is_program_in_directory(*pid, program, &self.data)).collect()
     }
 
     /// A number that changes when the startup process moves on to another WAL segment.
@@ -111,7 +116,12 @@ impl PostmasterProcess {
     }
 
     pub(crate) fn kill_processes(&self) {
-        self.server_processes().into_iter().for_each(|pid| send_signal(pid, Signal::SIGKILL));
+        self.kill_all("postgres");
+    }
+
+    /// Kills the processes of a program that the server has started.
+    pub(crate) fn kill_all(&self, program: &str) {
+        self.processes_of(program).into_iter().for_each(|pid| send_signal(pid, Signal::SIGKILL));
     }
 
     /// Stops the server and any process that it left behind. Calls `pause` while it waits.
@@ -127,7 +137,7 @@ impl PostmasterProcess {
         }
         // A backend of a killed postmaster runs on until its query ends, and blocks the next start.
         let deadline = Instant::now() + Duration::from_secs(5);
-        while let leftovers @ [_, ..] = self.server_processes().as_slice() {
+        while let leftovers @ [_, ..] = self.processes_of("postgres").as_slice() {
             if Instant::now() > deadline {
                 return Err(format!("the PostgreSQL processes {leftovers:?} do not end"));
             }

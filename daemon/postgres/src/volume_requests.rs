@@ -1,17 +1,22 @@
 //! Performs one request of a job on a volume: an inspection, or a change of its directories.
 
+use crate::backup::{self, LocalPrimary, PROGRESS_FILE};
+use crate::backup_listing::{add_wal_coverage, list_backups};
 use crate::instance_directory::{InstanceDirectory, SOCKETS, disk_path, remove_tree};
+use crate::major_upgrade::MajorUpgrade;
 use crate::parameter_checks::{memory_bytes, refused_parameters, start_error};
+use crate::pgbackrest::PgBackRest;
 use crate::programs::{PostgresPrograms, installed_versions, run_to_end};
 use crate::psql_session::{local_psql, sql_literal};
 use crate::server_process::PostmasterProcess;
-use crate::{VolumeRequestInput, cannot, create_instance, disk_monitor, system_user};
+use crate::{VolumeRequestInput, cannot, create_instance, disk_monitor, restore, system_user};
 use nix::unistd::{AccessFlags, User, access};
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use tiebeam_databases::backup_requests::BackupStoreOperation;
 use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::node_requests::{
     AdminPasswordChange, DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
@@ -26,9 +31,8 @@ pub(crate) fn run_request() -> Result<(), String> {
     std::io::stdin().read_to_string(&mut text).map_err(|error| error.to_string())?;
     let input: VolumeRequestInput =
         serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
-    let VolumeNodeRequest { disk, volume, operation } = &input.request;
+    let VolumeNodeRequest { disk, operation, .. } = &input.request;
     let settings = &input.settings;
-    let disk = disk_path(settings, disk)?;
     let user = system_user::database_user(settings).map_err(|error| {
         if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
     })?;
@@ -36,16 +40,24 @@ pub(crate) fn run_request() -> Result<(), String> {
     if !matches!(operation, VolumeOperation::CreateVolume | VolumeOperation::RemoveVolume) {
         system_user::become_user(&user)?;
     }
+    let needs_disk = !matches!(operation, VolumeOperation::Store { .. });
+    let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
+    perform(&input, &disk, &user)
+}
+
+fn perform(input: &VolumeRequestInput, disk: &Path, user: &User) -> Result<(), String> {
+    let VolumeNodeRequest { volume, operation, .. } = &input.request;
+    let settings = &input.settings;
     match operation {
-        VolumeOperation::CreateVolume => create_volume(&disk, volume, &user),
+        VolumeOperation::CreateVolume => create_volume(disk, volume, user),
         VolumeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(cannot("remove", &disk.join(volume))),
         },
         VolumeOperation::Inspect { ports } => {
-            check_disk_path(&disk, &user)?;
-            check_is_not_foreign(&disk.join(volume), &user)?;
-            print_json(&inspect(&input, &disk, ports))
+            check_disk_path(disk, user)?;
+            check_is_not_foreign(&disk.join(volume), user)?;
+            print_json(&inspect(input, disk, ports))
         }
         VolumeOperation::CheckParameters { version, parameters } => print_json(
             &refused_parameters(&PostgresPrograms::find(settings, *version)?, parameters),
@@ -55,22 +67,80 @@ pub(crate) fn run_request() -> Result<(), String> {
             print_json(&start_error(&programs, &disk.join(volume).join(directory), parameters)?)
         }
         VolumeOperation::SetAdminPassword(change) => {
-            set_admin_password(&PostgresPrograms::find(settings, change.version)?, &disk, change)
+            set_admin_password(&PostgresPrograms::find(settings, change.version)?, disk, change)
         }
         VolumeOperation::CreateInstance(options) => {
             let programs = PostgresPrograms::find(settings, options.version)?;
-            let directory = InstanceDirectory::lock_for_seed(&disk, volume, &options.directory)?;
+            let directory = InstanceDirectory::lock_for_seed(disk, volume, &options.directory)?;
             create_instance::create_seed(&directory, &programs, options)
         }
         VolumeOperation::StopInstance { directory } => {
-            stop_instance(&InstanceDirectory::lock(&disk, volume, directory)?)
+            stop_instance(&InstanceDirectory::lock(disk, volume, directory)?)
         }
         VolumeOperation::RemoveInstance { directory } => {
-            let directory = InstanceDirectory::lock(&disk, volume, directory)?;
+            let directory = InstanceDirectory::lock(disk, volume, directory)?;
             stop_instance(&directory)?;
             remove_tree(&directory.root)?;
             println!("removed {}", directory.root.display());
             Ok(())
+        }
+        VolumeOperation::BackupProgress { directory } => {
+            let text = fs::read_to_string(disk.join(volume).join(directory).join(PROGRESS_FILE));
+            print_json(&text.ok().and_then(|text| text.parse::<u8>().ok()).unwrap_or(0))
+        }
+        VolumeOperation::ArchiveCommit(instance) => {
+            LocalPrimary::find(settings, (disk, volume), instance)?.archive_commit()
+        }
+        VolumeOperation::CheckUpgrade(options) => {
+            print_json(&MajorUpgrade::new(settings, &disk.join(volume), options)?.check()?)
+        }
+        VolumeOperation::Upgrade(options) => {
+            let directory =
+                InstanceDirectory::lock_for_seed(disk, volume, &options.seed.directory)?;
+            MajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
+        }
+        VolumeOperation::Store { operation, .. } => run_store_request(input, operation),
+    }
+}
+
+/// Performs a request on a remote volume. Only those on an instance need a disk.
+fn run_store_request(
+    input: &VolumeRequestInput,
+    operation: &BackupStoreOperation,
+) -> Result<(), String> {
+    let VolumeRequestInput { settings, request, .. } = input;
+    let store = input.store.as_ref().ok_or("the remote volume was removed")?;
+    let pgbackrest = &PgBackRest::new(settings, store)?;
+    let disk = || disk_path(settings, &request.disk);
+    let primary = |instance| LocalPrimary::find(settings, (&disk()?, &request.volume), instance);
+    match operation {
+        BackupStoreOperation::List { with_wal_of } => {
+            print_json(&list_backups(pgbackrest).and_then(|mut listing| {
+                if let Some(database) = with_wal_of {
+                    add_wal_coverage(pgbackrest, &mut listing, database)?;
+                }
+                Ok(listing)
+            }))
+        }
+        BackupStoreOperation::CreateArchive { instance, archive } => {
+            primary(instance)?.create_archive(pgbackrest, archive)
+        }
+        BackupStoreOperation::Backup(options) => {
+            print_json(&primary(&options.instance)?.back_up(pgbackrest, options)?)
+        }
+        BackupStoreOperation::Remove { archive, labels } => {
+            backup::remove_backups(pgbackrest, &list_backups(pgbackrest)?, archive, labels)
+        }
+        BackupStoreOperation::SetExpiry { archive, label, expires_s } => {
+            let time = expires_s.map_or_else(|| "never".to_owned(), |time| time.to_string());
+            backup::annotate(pgbackrest, (archive, label), &format!("expires_s={time}"))
+        }
+        BackupStoreOperation::Restore(options) => {
+            let seed = &options.seed;
+            let programs = PostgresPrograms::find(settings, seed.version)?;
+            let directory =
+                InstanceDirectory::lock_for_seed(&disk()?, &request.volume, &seed.directory)?;
+            print_json(&restore::restore_seed(&directory, &programs, pgbackrest, options)?)
         }
     }
 }

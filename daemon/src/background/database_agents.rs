@@ -93,6 +93,10 @@ fn agent_input(
         hosts: database.instance_nodes().into_iter().filter_map(host).collect(),
         parameters: database.tuning_parameters(),
         superuser_password: passwords.superuser,
+        archive: database.active_archive().and_then(|archive| {
+            let store = postgres_process::open_backup_store(engine, state, &archive.volume)?;
+            Some((archive.name.clone(), store))
+        }),
     })
 }
 

@@ -1,6 +1,6 @@
 //! The master's loop for databases: it collects the instances' statuses, and proposes the steps of
 //! failover. A step is a log entry and not a job, because a job could wait for a lock. The loop
-//! also starts the job that replaces a dead node by a reserve.
+//! also starts the jobs that replace a dead node by a reserve, and that end an overflowing archive.
 
 use super::root_job_runner::{self, AutomaticRootJobRequest};
 use crate::background::database_agents::wait_for_database_change;
@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_databases::database_config;
+use tiebeam_databases::database_config::{self, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
+use tiebeam_databases::wal_archive::WalArchiveConfig;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The longest pause between two decisions. A status or a step ends the pause early.
@@ -40,6 +41,7 @@ async fn control_databases(engine: &Arc<Engine>) {
     let mut polls: BTreeMap<u32, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut controllers: BTreeMap<String, DatabaseFailoverController> = BTreeMap::new();
     let mut replacements: BTreeMap<(String, u32), AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut archive_ends: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut collected = engine.database_statuses.watch_collected();
     loop {
         let state = engine.applied.state();
@@ -59,6 +61,7 @@ async fn control_databases(engine: &Arc<Engine>) {
         let now_ms = u64::try_from(engine.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut proposals = Vec::new();
         let mut dead_nodes = Vec::new();
+        let mut running_ends = std::mem::take(&mut archive_ends);
         for (name, database) in databases {
             let Some(epoch) = database.failover.as_ref().map(|own| own.epoch) else { continue };
             let id = database.config.id.clone();
@@ -71,6 +74,16 @@ async fn control_databases(engine: &Arc<Engine>) {
                 tracing::info!(database = name, epoch, ?step, "a failover step is proposed");
                 let proposal = DatabaseStepProposal { name: name.clone(), id, epoch, step };
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
+            }
+            if let Some(archive) = health.overflowing_archive() {
+                let task = running_ends.remove(&archive.name).unwrap_or_else(|| {
+                    AbortOnDropHandle::new(tokio::spawn(end_archive(
+                        engine,
+                        &health.database,
+                        archive,
+                    )))
+                });
+                archive_ends.insert(archive.name.clone(), task);
             }
             dead_nodes.extend(controller.node_to_replace(&health, now_ms).map(|node| (name, node)));
         }
@@ -97,6 +110,27 @@ fn replace_node(engine: &Arc<Engine>, name: &str, node: u32) -> impl Future<Outp
         name: "db_suspend_nodes",
         params: json!({"db_name": name, "node_list": [node.to_string()]}),
         reason: format!("{node_name} has been offline for longer than volume_move_delay"),
+        problem: None,
+    };
+    root_job_runner::retry_until_aborted(engine.clone(), job)
+}
+
+/// Marks the archive as ended, so that the primary drops the WAL that waits for it.
+fn end_archive(
+    engine: &Arc<Engine>,
+    database: &ResolvedDatabase,
+    archive: &WalArchiveConfig,
+) -> impl Future<Output = ()> + use<> {
+    let ended = Some(engine.proposer.wall_now().to_rfc3339());
+    let job = AutomaticRootJobRequest {
+        name: "db_set",
+        params: json!({
+            "db_name": database.name,
+            "id": database.config.id,
+            "expect": {"archive": archive},
+            "set": {"archive": WalArchiveConfig { ended, ..archive.clone() }},
+        }),
+        reason: format!("more WAL than wal_keep_size waits for {}", archive.volume),
         problem: None,
     };
     root_job_runner::retry_until_aborted(engine.clone(), job)

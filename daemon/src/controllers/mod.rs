@@ -87,12 +87,14 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             due_jobs = AutoStartedJob::all_from_state(&state);
         }
         let overdue = unconfirmed_revert::overdue_changes(&state, engine.now_for_expiry());
-        due_jobs.retain(|due_job| !matches!(due_job, AutoStartedJob::Revert(_)));
-        due_jobs.extend(overdue.map(AutoStartedJob::Revert));
+        let reverts = BTreeSet::from_iter(overdue.map(AutoStartedJob::Revert));
         // Drop the tasks that are no longer needed or have ended. A task ends only if it panics,
         // and the loop below then starts it again.
-        tasks.retain(|due_job, task| due_jobs.contains(due_job) && !task.is_finished());
-        for due_job in due_jobs.iter().filter(|due_job| due_job.is_due(&state, now)) {
+        tasks.retain(|due_job, task| {
+            (due_jobs.contains(due_job) || reverts.contains(due_job)) && !task.is_finished()
+        });
+        for due_job in due_jobs.iter().chain(&reverts).filter(|due_job| due_job.is_due(&state, now))
+        {
             tasks.entry(due_job.clone()).or_insert_with(|| {
                 let task =
                     root_job_runner::retry_until_aborted(engine.clone(), due_job.to_root_job());

@@ -8,14 +8,12 @@ use std::process::Stdio;
 use std::time::Duration;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::{State, config_tree};
+use tiebeam_databases::backup_requests::BackupStore;
 use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 use tiebeamd_postgres::{REQUEST, SUBCOMMAND, VolumeRequestInput};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-
-/// Timeout for a request that is not a job's command.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The command for the process in the mode `mode`, with piped standard input and output.
 pub fn postgres_command(program: &Path, mode: &str) -> Command {
@@ -41,13 +39,35 @@ pub fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<Data
     Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
+/// A remote volume with its secret key. A credential that cannot be opened gives keys that the store
+/// refuses, because no keys would mean the machine's role.
+pub fn open_backup_store(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
+    let entry = state.config.get_by_segments(&["remote_volumes", name])?;
+    let text = |key: &str| entry.string_field(key).map(str::to_owned);
+    let open_keys = |credential: &str| {
+        let entry = state.config.get_by_segments(&["credentials", credential])?;
+        let sealed = config_tree::sealed_ciphertext(entry.leaf_child_value("secret")?)?;
+        let secret =
+            serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
+        Some((entry.string_field("user")?.to_owned(), secret))
+    };
+    let missing = || ("missing".to_owned(), "missing".to_owned());
+    Some(BackupStore {
+        url: text("url")?,
+        region: text("region"),
+        authority: text("authority"),
+        keys: entry.string_field("credential").map(|name| open_keys(name).unwrap_or_else(missing)),
+    })
+}
+
 /// The standard input for one request. It may hold a password.
 pub fn request_input(
     settings: &DatabaseNodeSettings,
     listen: IpAddr,
     request: VolumeNodeRequest,
+    store: Option<BackupStore>,
 ) -> zeroize::Zeroizing<Vec<u8>> {
-    let input = VolumeRequestInput { settings: settings.clone(), listen, request };
+    let input = VolumeRequestInput { settings: settings.clone(), listen, request, store };
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
 }
 
@@ -55,17 +75,17 @@ pub fn request_input(
 ///
 /// # Errors
 /// The text says for the operator why the request failed.
-pub async fn run_request(program: &Path, input: &[u8]) -> Result<Vec<u8>, String> {
+pub async fn run_request(program: &Path, input: &[u8], timeout_s: u64) -> Result<Vec<u8>, String> {
     let run = async {
         let mut command = postgres_command(program, REQUEST);
         let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(input).await?;
         child.wait_with_output().await
     };
-    match tokio::time::timeout(REQUEST_TIMEOUT, run).await {
+    match tokio::time::timeout(Duration::from_secs(timeout_s), run).await {
         Ok(Ok(output)) if output.status.success() => Ok(output.stdout),
         Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         Ok(Err(error)) => Err(format!("cannot run tiebeamd postgres: {error}")),
-        Err(_) => Err("the disk has not answered for 30 s".to_owned()),
+        Err(_) => Err(format!("the disk or store has not answered for {timeout_s} s")),
     }
 }

@@ -56,11 +56,14 @@ pub async fn run_child_job(
     }
 }
 
-/// Cancels the child job, and retries until the cancel entry is in the log.
 async fn cancel_child_job(engine: &Engine, sequence: u64, child: u64) {
     let user = format!("the job that it is a part of ({})", job_id_for_sequence(engine, sequence));
-    let cancel =
-        CancelJobProposal { job: child, user, time: engine.proposer.wall_now(), late: false };
+    cancel_job(engine, child, user).await;
+}
+
+/// Cancels a job in the name of `user`, and retries until the cancel entry is in the log.
+pub(super) async fn cancel_job(engine: &Engine, job: u64, user: String) {
+    let cancel = CancelJobProposal { job, user, time: engine.proposer.wall_now(), late: false };
     loop {
         let answer = engine.proposer.propose(Body::Cancel(cancel.clone())).await;
         let leadership = engine.role.borrow().leadership();

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::raft_proposal::Body;
+use tiebeam_databases::backup_requests::{BackupStore, BackupStoreOperation, RestoreOptions};
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::DatabaseHealth;
 use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
@@ -41,6 +42,16 @@ impl DatabaseAccess for JobWorld {
         Box::pin(async move {
             live?;
             propose_step(&engine, step).await
+        })
+    }
+
+    fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_live_non_dry_run_job();
+        Box::pin(async move {
+            live?;
+            super::child_job::cancel_job(&engine, job, user).await;
+            Ok(())
         })
     }
 }
@@ -80,8 +91,8 @@ async fn query_node(
         return answer_query(engine, request).await;
     }
     let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
     let request = peer_rpc::post_request("/volume-query".to_owned(), json!(request).to_string());
-    let timeout = postgres_process::REQUEST_TIMEOUT + RESPONSE_TIMEOUT;
     let response = engine.cluster.request_peer(member, request, timeout).await;
     let response = response.map_err(|error| tiebeam_proto::report::chain(&error))?;
     serde_json::from_slice(&response).map_err(|error| error.to_string())?
@@ -92,8 +103,7 @@ async fn query_node(
 /// # Errors
 /// The request failed, or it would change something, which only a logged command may do.
 pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result<Value, String> {
-    use VolumeOperation::{CheckParameters, CheckStart, Inspect};
-    if !matches!(request.operation, Inspect { .. } | CheckParameters { .. } | CheckStart { .. }) {
+    if !request.operation.is_query() {
         return Err("this request must be a command".to_owned());
     }
     let disk = engine.settings.load().databases.disks.get(&request.disk).cloned();
@@ -104,14 +114,26 @@ pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result
             disk.display()
         ));
     }
-    let input = request_input(engine, request);
-    let output = postgres_process::run_request(engine.host.daemon_binary_path(), &input).await?;
+    let timeout_s = request.operation.timeout_s();
+    let store = named_store(engine, &request);
+    let input = request_input(engine, request, store);
+    let program = engine.host.daemon_binary_path();
+    let output = postgres_process::run_request(program, &input, timeout_s).await?;
     serde_json::from_slice(&output).map_err(|error| error.to_string())
 }
 
-fn request_input(engine: &Engine, request: VolumeNodeRequest) -> Zeroizing<Vec<u8>> {
+fn named_store(engine: &Engine, request: &VolumeNodeRequest) -> Option<BackupStore> {
+    let VolumeOperation::Store { remote_volume, .. } = &request.operation else { return None };
+    postgres_process::open_backup_store(engine, &engine.applied.state(), remote_volume)
+}
+
+fn request_input(
+    engine: &Engine,
+    request: VolumeNodeRequest,
+    store: Option<BackupStore>,
+) -> Zeroizing<Vec<u8>> {
     let settings = engine.settings.load();
-    postgres_process::request_input(&settings.databases, settings.listen.ip(), request)
+    postgres_process::request_input(&settings.databases, settings.listen.ip(), request, store)
 }
 
 /// Makes a command run `tiebeamd postgres` with this request.
@@ -121,7 +143,11 @@ pub fn prepare_volume_command(
     spec: &mut CommandSpec,
 ) {
     let password = match &mut request.operation {
-        VolumeOperation::CreateInstance(options) => {
+        VolumeOperation::CreateInstance(options)
+        | VolumeOperation::Store {
+            operation: BackupStoreOperation::Restore(RestoreOptions { seed: options, .. }),
+            ..
+        } => {
             let state = engine.applied.state();
             let stored = || postgres_process::open_passwords(engine, &state, &options.database);
             options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
@@ -130,10 +156,12 @@ pub fn prepare_volume_command(
         VolumeOperation::SetAdminPassword(change) => Some(change.password.clone()),
         _ => None,
     };
-    spec.secrets = password.into_iter().map(Zeroizing::new).collect();
+    let store = named_store(engine, &request);
+    let secret_key = store.as_ref().and_then(|store| store.keys.clone()).map(|(_, secret)| secret);
+    spec.secrets = password.into_iter().chain(secret_key).map(Zeroizing::new).collect();
     let program = engine.host.daemon_binary_path().to_string_lossy();
     let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
     spec.argv = argv.map(String::from).into();
     spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
-    spec.stdin = request_input(engine, request);
+    spec.stdin = request_input(engine, request, store);
 }

@@ -10,7 +10,6 @@ use tiebeam_core::saved_plans::{PlanToApply, other_call_error, unknown_plan_erro
 use tiebeam_executor::call_admission::AdmittedCall;
 use tiebeam_executor::plan_binding::bind_call_to_plan;
 use tiebeam_jobs::plan_lookup::{self, FIRMWARE_UPDATE};
-use tiebeam_proto::record::Mode;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Returns the saved plan that the call applies. A firmware plan becomes the parameter `plan` of
@@ -29,11 +28,14 @@ pub(super) fn resolve_plan(
     let record = plan_lookup::find_plan(&world, &id)
         .filter(|record| engine.job_viewer(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;
-    if record.mode == Mode::DryRun {
+    if !plan_lookup::is_firmware_plan(&record) {
         return bind_call_to_plan(declaration, kwargs, &record).map(Some);
     }
     if declaration.name != FIRMWARE_UPDATE {
         return Err(other_call_error(&id, &format!("the job {FIRMWARE_UPDATE}")));
+    }
+    for (name, value) in plan_lookup::firmware_apply_params(&record) {
+        kwargs.params.entry(name.clone()).or_insert_with(|| value.clone());
     }
     kwargs.params.insert("plan".to_owned(), json!(kwargs.plan.take()));
     Ok(None)

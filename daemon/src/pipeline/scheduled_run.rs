@@ -2,11 +2,11 @@
 
 use super::child_job::is_transient_error;
 use super::submit;
-use super::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::engine::Engine;
+use crate::local::keys::NodeKeyError;
 use std::sync::Arc;
 use tiebeam_core::Body;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::schedules::ScheduledRun;
 use tiebeam_executor::scheduled_runs::refused_run_submission;
 use tiebeam_jobs::schedules::due_runs::DueRun;
@@ -15,7 +15,15 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// Submits the run, or records why it cannot start. If neither reaches the log, the schedule stays
 /// due, and the next poll tries again.
 pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
-    let secrets = open_secrets(engine, run.sealed_secrets.as_deref()).await;
+    let opened = run.sealed_secrets.as_deref().map(|sealed| engine.keys.cluster.open(sealed));
+    // A new master may still have to fetch the cluster key.
+    let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
+    if matches!(opened, Some(Err(NodeKeyError::UnknownKey(_))))
+        && late_s < run.schedule.start_within_s
+    {
+        return;
+    }
+    let secrets = opened.and_then(|plain| serde_json::from_slice(plain.ok()?.expose()).ok());
     let refusal = match run.call_options(secrets) {
         Ok(kwargs) => match submit::start_scheduled(engine, &run, kwargs).await {
             Err(error) if is_permanent(&error) => error.with_hint(),
@@ -38,10 +46,4 @@ pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
 
 fn is_permanent(error: &RpcError) -> bool {
     !is_transient_error(error) && error.code != ErrorCode::Internal
-}
-
-async fn open_secrets(engine: &Engine, sealed: Option<&str>) -> Option<Params> {
-    let keys = &engine.keys.cluster;
-    wait_for_cluster_key(keys, sealed?).await;
-    serde_json::from_slice(keys.open(sealed?).ok()?.expose()).ok()
 }

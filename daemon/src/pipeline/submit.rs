@@ -124,11 +124,9 @@ pub async fn start_as_root(
     let submitter = Submitter::internal("root");
     let kwargs =
         JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
-    start_admitted_job(
-        engine,
-        admit_job_call(engine, &submitter, find_job_definition(engine, name)?, kwargs)?,
-    )
-    .await
+    let job = tiebeam_jobs::find_job_or_internal(name)
+        .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, format!("there is no job {name}")))?;
+    start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
 }
 
 /// Starts a schedule's run.

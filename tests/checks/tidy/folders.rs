@@ -26,7 +26,8 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 11] = [
+const SHARED_BY_JOBS: [&str; 12] = [
+    "backup_stores",
     "data_volumes",
     "database_handle",
     "database_switchover",
@@ -138,6 +139,7 @@ fn daemon_can_import(from: &str, to: &str) -> bool {
 fn jobs_can_import(from: &str, to: &str) -> bool {
     from == LIST_OF_JOBS
         || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
+        || (from, to) == ("database", "schedules")
         || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
 }
 

@@ -112,7 +112,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 129] = [
+const JOBS: [(&str, JobAccess); 141] = [
     ("cert_info", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),
@@ -134,6 +134,15 @@ const JOBS: [(&str, JobAccess); 129] = [
     ("credential_remove", JobAccess::Administrators),
     ("credential_set", JobAccess::Administrators),
     ("db_add_reserve_nodes", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_abort", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_add_schedule", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_change_expiration", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_list", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_modify_schedule", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_progress", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_remove_schedule", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backup_start", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_backups_delete", JobAccess::OrGroups(&["exadbadm"])),
     ("db_configure", JobAccess::OrGroups(&["exadbadm"])),
     ("db_create", JobAccess::OrGroups(&["exadbadm"])),
     ("db_delete", JobAccess::OrGroups(&["exadbadm"])),
@@ -144,6 +153,7 @@ const JOBS: [(&str, JobAccess); 129] = [
     ("db_remove_reserve_nodes", JobAccess::OrGroups(&["exadbadm"])),
     ("db_reset", JobAccess::OrGroups(&["exadbadm"])),
     ("db_restart", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_restore", JobAccess::OrGroups(&["exadbadm"])),
     ("db_resume_nodes", JobAccess::OrGroups(&["exadbadm"])),
     ("db_start", JobAccess::OrGroups(&["exadbadm"])),
     ("db_state", JobAccess::OrGroups(&["exadbadm"])),
@@ -212,7 +222,9 @@ const JOBS: [(&str, JobAccess); 129] = [
     ("remote_volume_add", JobAccess::Administrators),
     ("remote_volume_info", JobAccess::Administrators),
     ("remote_volume_list", JobAccess::Administrators),
+    ("remote_volume_list_details", JobAccess::Administrators),
     ("remote_volume_remove", JobAccess::Administrators),
+    ("remote_volume_state", JobAccess::Administrators),
     ("right_check", JobAccess::Everybody),
     ("schedule_add", JobAccess::Everybody),
     ("schedule_list", JobAccess::Everybody),

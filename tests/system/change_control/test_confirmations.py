@@ -97,3 +97,49 @@ def test_a_revert_that_breaks_a_schema_is_a_problem_until_the_change_is_confirme
     wait_for("the problem", lambda: f"the revert of job {change.job_id} has failed" in problems())
     cluster.output("config_confirm", job_id=change.job_id)
     wait_for("its end", lambda: "revert" not in problems())
+
+
+def waiting(client, job, params, **options):
+    return client.exec(job, params, confirm_within_s=600, check=False, **options)
+
+
+def test_a_revert_cannot_mix_the_schedules_of_two_users(make_cluster):
+    cluster = make_cluster()
+    alice = cluster.user("alice", "exausers")
+    schedule = {"name": "own", "cron": "@yearly", "job": "cluster_info"}
+    first = waiting(alice, "schedule_add", schedule)
+    cluster.output("schedule_add", schedule, name="other")
+    alice.exec("config_confirm", {"job_id": first.job_id})
+    replaced = waiting(alice, "schedule_add", schedule | {"cron": "@monthly"})
+    taken = cluster.exec("schedule_add", schedule, cron="@monthly")
+    assert taken.name == "CONFLICT"
+    assert f"job {replaced.job_id} has changed schedules/own/cron" in taken.description
+
+
+def test_a_plain_user_cannot_use_up_all_places(cluster):
+    eager = cluster.user("eager", "exausers")
+    eager.exec("schedule_add", {"name": "eager", "cron": "@yearly", "job": "cluster_info"})
+    ends = [waiting(eager, "schedule_resume", {"name": "eager"}).name for _ in range(11)]
+    assert ends == ["OK"] * 10 + ["DECLINED"]
+    for job in unconfirmed(eager):
+        eager.exec("config_confirm", {"job_id": job})
+
+
+def test_writing_the_unconfirmed_value_again_is_a_conflict(cluster):
+    write = {"path": "app/twice", "value": 2}
+    change = waiting(cluster.client, "config_set", write)
+    assert cluster.exec("config_set", write).name == "CONFLICT"
+    cluster.output("config_confirm", job_id=change.job_id)
+
+
+def test_what_no_revert_can_undo_is_declined_in_the_dry_run_too(cluster):
+    cluster.user("leaver", "exausers")
+    cluster.client.config_set("app/long", {"k" * 1020: 1})
+    calls = [
+        ("user_delete", {"username": "leaver"}),
+        ("config_set", {"path": "app/long", "value": {"b": 2}}),
+    ]
+    for job, params in calls:
+        for dry_run in (True, False):
+            result = waiting(cluster.client, job, params, dry_run=dry_run)
+            assert (result.name, "a revert cannot undo" in result.description) == ("DECLINED", True)

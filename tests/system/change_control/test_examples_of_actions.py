@@ -213,13 +213,15 @@ def test_updates(examples, site):
     site.image("BIOS", "1.0", model="R2")
     site.image("BIOS", "2.0", name="bios-2", model="R2")
     make_stale_by_removal(examples, site, bmc, "firmware_full_update", "device_return")
-    cluster.output("device_set", devices="bystander", groups=["web"])
-    with examples.stale("firmware_update"):
-        cluster.output("device_set", devices="web-04", groups=["web"])
-    cluster.output("device_set", devices="bystander", groups=[])
-    examples.act("firmware_update", devices=lambda result: devices_in(result.output["rows"]))
     uses = ["firmware/images/bios-2"]
     examples.act("firmware_full_update", devices=changed(examples.observe), uses=uses)
+    wait_for("the release", lambda: not site.held("web-04"))
+    cluster.output("device_set", devices="web-04", groups=["web"])
+    site.image("BIOS", "3.0", name="bios-3", model="R2")
+    with examples.stale("firmware_update"):
+        cluster.output("firmware_image_set", image="bios-3", fields={"tags": ["tested"]})
+    updated = examples.act("firmware_update", devices=changed(examples.observe))
+    print(updated.output)
     wait_for("the release", lambda: not site.held("web-04"))
     both = ["bystander", "web-04"]
     cluster.output("device_hold", devices=both, why="on loan")
@@ -354,6 +356,34 @@ def test_the_life_of_a_database(shop):
     examples.act("st_volume_delete", nodes=changed(shop.volume_folders), uses=["volumes/pg"])
     with examples.stale("st_volume_create"):
         cluster.output("node_remove", nid=13)
+
+
+@covers("db_backup_start", "db_backup_abort", "db_backups_delete", "db_restore")
+@covers("db_backup_change_expiration")
+def test_backups(shop):
+    examples, cluster = shop.examples, shop.cluster
+    shop.site.add_directory_store()
+    examples.run("st_volume_create")
+    database = databases.Database(shop.site, "shop", examples.run("db_create").output)
+    database.wait_complete()
+    shop.check("db_backup_start")
+    [first] = database.backups()
+    second = database.back_up()
+    examples.override("db_backup_change_expiration", backup_files=first["path"])
+    with examples.stale("db_backup_change_expiration"):
+        cluster.output("remote_volume_remove", remote_volume_name="depot")
+        shop.site.add_directory_store()
+    examples.act("db_backup_change_expiration", uses=["remote_volumes/depot"])
+    assert database.backups()[0]["expire"] == "2027-05-14 05:00"
+    examples.override("db_backups_delete", backup_list=[first["id"]])
+    shop.check("db_backups_delete")
+    assert [backup["id"] for backup in database.backups()] == [second]
+    with examples.stale("db_backup_abort"):
+        examples.run("db_stop")
+    uses = ["databases/shop"]
+    examples.act("db_backup_abort", lambda _: shop.instances(), uses=uses, outcome="DECLINED")
+    examples.override("db_restore", time="latest")
+    shop.check("db_restore", [11, 12, 13])
 
 
 @covers("db_add_reserve_nodes", "db_remove_reserve_nodes", "db_enlarge")

@@ -82,6 +82,16 @@ def test_schedules(examples):
     change_each(examples, "schedule_add schedule_pause schedule_resume schedule_remove")
 
 
+@covers("db_backup_add_schedule", "db_backup_modify_schedule", "db_backup_remove_schedule")
+def test_backup_schedules(tmp_path):
+    with databases.open_site(tmp_path, 1) as site:
+        site.add_directory_store()
+        site.create(redundancy=1)
+        examples = Examples(site.cluster, coverage)
+        for verb in ("add", "modify", "remove"):
+            examples.change(f"db_backup_{verb}_schedule")
+
+
 @covers("credential_set", "credential_remove", "device_define", "device_undefine")
 @covers("device_import", "device_hold", "device_release", "device_set", "device_remove")
 def test_devices(examples):

@@ -111,3 +111,9 @@ def test_a_restore_pauses_schedules_drops_plans_and_keeps_unconfirmed_changes(
         client.exec("config_set", plan=saved)
     client.exec("config_revert", {"job_id": change})
     assert client.config_get("app/b", default=None) is None
+
+
+@pytest.mark.parametrize("cron", ["* * 2 25-31 3 +0", "0 2 * 3 0L", "0 2 * 3 0#5", "0 0 1W * *"])
+def test_extensions_of_crontab_are_refused(cluster, cron):
+    with pytest.raises(tiebeam.InvalidParameter, match="not supported"):
+        cluster.exec("schedule_times", cron=cron, zone="Europe/Berlin")

@@ -4,7 +4,9 @@ import contextlib
 
 import pytest
 
+from lab.cluster import need
 from lab.databases import open_site
+from lab.s3 import open_bucket
 
 
 @pytest.fixture
@@ -16,6 +18,14 @@ def make_site(tmp_path_factory):
             return stack.enter_context(open_site(tmp_path_factory.mktemp("c"), size, **options))
 
         yield make
+
+
+@pytest.fixture
+def bucket(tmp_path):
+    """An S3 server with TLS that takes backups."""
+    need("pgbackrest")
+    with open_bucket(tmp_path, writable=True) as bucket:
+        yield bucket
 
 
 @pytest.fixture(scope="module")

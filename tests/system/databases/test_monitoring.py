@@ -63,6 +63,8 @@ def writes_on(database, host):
 
 
 def test_the_alert_rules_use_metrics_that_exist(site, database):
+    site.add_directory_store()
+    database.back_up()
     rules = (CHECKOUT / "etc/monitoring/alerts.yml").read_text()
     used = set(re.findall(r"tiebeam_database_(\w+)", rules))
     assert used and used <= set(metrics(site.cluster, site.cluster.master()))

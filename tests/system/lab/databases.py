@@ -14,7 +14,7 @@ from pathlib import Path
 import psycopg
 import tiebeam
 
-from .cluster import PASSWORD, PATIENCE, Cluster, lacking, wait_for
+from .cluster import PASSWORD, PATIENCE, Cluster, lacking, need, wait_for
 from .network import private_network
 
 
@@ -126,6 +126,16 @@ class Site:
         database = Database(self, name, self.cluster.output("db_create", params | more))
         database.sql("create table numbers (n bigint primary key)")
         return database
+
+    def add_directory_store(self, name="depot"):
+        """Adds a remote volume that is a directory of all nodes, and returns that directory."""
+        need("pgbackrest")
+        folder = self.disks / name
+        folder.mkdir(exist_ok=True)
+        folder.chmod(0o777)
+        volume = {"remote_volume_name": name, "vol_type": "file", "url": f"file://{folder}"}
+        self.cluster.output("remote_volume_add", volume)
+        return folder
 
     def signal_node(self, node, number):
         """Sends a signal to the daemon, the agents and PostgreSQL."""
@@ -247,6 +257,23 @@ class Database:
             return f"{error} {error.hint}"
         assert result.name == "DECLINED", result
         return result.description
+
+    def back_up(self, level=0, volume="depot", **more):
+        """Makes a backup, and returns its id."""
+        result = self.exec("db_backup_start", backup_volume_name=volume, level=level, **more)
+        return result.check().output["id"]
+
+    def backups(self, **params):
+        return self.exec("db_backup_list", **params).check().output
+
+    def insert(self, first, last):
+        self.sql(f"insert into numbers select generate_series({first}, {last})")
+
+    def write_wal(self, megabytes):
+        """Writes WAL that does not compress, and changes no table."""
+        text = "select string_agg(md5(random()::text), '') from generate_series(1, 32768)"
+        for _ in range(megabytes):
+            self.sql(f"select pg_logical_emit_message(true, 'test', ({text}))")
 
     def numbers(self, node=None):
         return {row[0] for row in self.sql("select n from numbers", node)}

@@ -38,7 +38,8 @@ def certificate(folder, host):
     new += ["-pkeyopt", "ec_paramgen_curve:P-256"]
     root = "-subj /CN=authority -keyout authority.key -out authority.pem"
     leaf = "-subj /CN=server -keyout key.pem -out cert.pem -CA authority.pem -CAkey authority.key"
-    leaf += f" -addext subjectAltName=IP:{host} -addext basicConstraints=CA:FALSE"
+    # Debian 12's pgBackRest looks for an address among the DNS names.
+    leaf += f" -addext subjectAltName=IP:{host},DNS:{host} -addext basicConstraints=CA:FALSE"
     for arguments in (root, leaf):
         printed_by(*new, *arguments.split(), cwd=folder)
 

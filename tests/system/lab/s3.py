@@ -2,6 +2,8 @@
 
 import contextlib
 import shutil
+import signal
+import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,6 +22,16 @@ class Bucket:
     # What lies in this folder is in the bucket.
     folder: Path
     authority: Path
+    server: subprocess.Popen
+
+    @contextlib.contextmanager
+    def hanging(self):
+        """The server accepts connections meanwhile, and answers none."""
+        self.server.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.server.send_signal(signal.SIGCONT)
 
     def volume(self, name):
         """The parameters of `remote_volume_add`."""
@@ -40,14 +52,17 @@ def _rclone():
 
 
 @contextlib.contextmanager
-def open_bucket(folder, protocol="s3"):
+def open_bucket(folder, protocol="s3", writable=False):
     """With the protocol `http`, everybody may read the files. Both protocols run over TLS."""
     host, files = own_address(), folder / "buckets/firmware"
     files.mkdir(parents=True)
     certificate(folder, host)
     argv = [_rclone(), "serve", protocol, files.parent, f"--addr={host}:{PORT}", "--config="]
-    argv += ["--cert=cert.pem", "--key=key.pem", "--dir-cache-time=0s", "--read-only"]
+    argv += ["--cert=cert.pem", "--key=key.pem"]
+    # Without its cache of directories, rclone takes seconds for each request of a backup.
+    if not writable:
+        argv += ["--dir-cache-time=0s", "--read-only"]
     if protocol == "s3":
         argv.append(f"--auth-key={ACCESS_KEY},{SECRET_KEY}")
-    with serving(argv, folder / "rclone.log", (host, PORT)):
-        yield Bucket(f"https://{host}:{PORT}/firmware", files, folder / "authority.pem")
+    with serving(argv, folder / "rclone.log", (host, PORT)) as server:
+        yield Bucket(f"https://{host}:{PORT}/firmware", files, folder / "authority.pem", server)

@@ -35,6 +35,7 @@ struct DatabaseInfoOutput {
     primary: Option<String>,
     failover_ready: bool,
     problems: Vec<String>,
+    last_backup: Option<String>,
     instances: Vec<InstanceInfoOutput>,
     config: ActiveNodesOutput,
 }
@@ -64,6 +65,7 @@ struct DatabaseListRow {
     /// The lag of the standby that is furthest behind.
     lag_bytes: Option<u64>,
     problems: Vec<String>,
+    last_backup: Option<String>,
 }
 
 impl From<DatabaseInfoOutput> for DatabaseListRow {
@@ -78,6 +80,7 @@ impl From<DatabaseInfoOutput> for DatabaseListRow {
             primary: info.primary,
             failover_ready: info.failover_ready,
             problems: info.problems,
+            last_backup: info.last_backup,
         }
     }
 }
@@ -95,7 +98,7 @@ impl DatabaseListRow {
         self.state == "startup"
     }
 
-    fn cells(&self) -> Vec<(String, TextColour)> {
+    fn cells(&self, screen: &OutputSettings) -> Vec<(String, TextColour)> {
         let plain = |text: Option<String>| (text.unwrap_or("-".to_owned()), TextColour::Plain);
         let state_colour = match self.state.as_str() {
             "running" => TextColour::Good,
@@ -113,8 +116,9 @@ impl DatabaseListRow {
             plain(Some(format!("{} of {}", self.standbys, self.standbys_wanted))),
             failover,
             plain(self.lag_bytes.map(format_bytes)),
-            // Tiebeam has no job that makes a backup. Pipes rely on the column's place.
-            plain(Some("never".to_owned())),
+            plain(Some(
+                self.last_backup.as_ref().map_or("never".into(), |at| screen.format_time(at)),
+            )),
             plain(self.problems.first().cloned()),
         ]
     }
@@ -128,7 +132,7 @@ pub fn render_database_table(infos: &[Value], screen: &OutputSettings) -> String
     if screen.json || screen.format.is_some_and(|format| format != CliOutputFormat::Table) {
         return screen.render_value(&json!(rows));
     }
-    screen.render_table(&COLUMNS, &Vec::from_iter(rows.iter().map(DatabaseListRow::cells)))
+    screen.render_table(&COLUMNS, &Vec::from_iter(rows.iter().map(|row| row.cells(screen))))
 }
 
 impl RunnableSubcommand for DatabasesCommand {

@@ -1,18 +1,16 @@
 //! Checks a finishing job against its saved plan and against the unconfirmed changes.
 
 use super::config_change::EvaluatedPlanWrites;
-use crate::config_path::ConfigPath;
 use crate::live_job::Job;
 use crate::raft_proposal::{JobPlan, PlannedStateWrite};
 use crate::replicated_state::State;
 use crate::saved_plans::PlanFingerprint;
-use crate::unconfirmed_changes::{UNCONFIRMED_MAX, not_pending_message};
+use crate::unconfirmed_changes::{
+    IRREVERSIBLE_KEY, USER_DELETION, irreversible_effect, not_pending_message,
+};
 use serde_json::json;
 use tiebeam_proto::record::{Change, Mode};
 use tiebeam_proto::{Kind, Outcome};
-
-/// The nodes create and delete files by these sections, and a revert cannot bring files back.
-const SECTIONS_WITH_FILES: [&str; 3] = ["databases", "firmware", "volumes"];
 
 impl State {
     /// Returns the result that replaces `plan` if the job's change must not be made.
@@ -22,44 +20,77 @@ impl State {
         plan: &JobPlan,
         pending: Option<&EvaluatedPlanWrites>,
     ) -> Option<JobPlan> {
-        let is_change = job.record.kind == Kind::Modify && job.record.mode != Mode::DryRun;
-        if !is_change || plan.outcome != Outcome::Ok {
+        if job.record.kind != Kind::Modify {
             return None;
         }
-        let refuse = |outcome, why| Some(JobPlan::unsuccessful(plan.base_revision, outcome, why));
+        let (outcome, why) = match plan.outcome {
+            Outcome::Ok if job.record.mode == Mode::DryRun => {
+                job.confirm_within_s()?;
+                let what = plan.dry_run.as_ref()?[IRREVERSIBLE_KEY].as_str()?;
+                (Outcome::Declined, irreversible_message(what))
+            }
+            Outcome::Ok => self.refusal_of_change(job, plan, pending)?,
+            // The same call ended ok in its dry run.
+            Outcome::Failed | Outcome::Declined => {
+                let why = plan.error.as_deref().unwrap_or_default();
+                (Outcome::Conflict, job.plan_to_apply()?.stale_message(why))
+            }
+            _ => return None,
+        };
+        Some(JobPlan::unsuccessful(plan.base_revision, outcome, why))
+    }
+
+    fn refusal_of_change(
+        &self,
+        job: &Job,
+        plan: &JobPlan,
+        pending: Option<&EvaluatedPlanWrites>,
+    ) -> Option<(Outcome, String)> {
         let changes = pending.map_or(&[][..], |pending| &pending.changes);
         let resolved = pending.and_then(|pending| pending.resolved.as_deref());
         if let Some(id) = resolved.filter(|id| self.unconfirmed_change(id).is_none()) {
-            return refuse(Outcome::Failed, not_pending_message(id));
+            return Some((Outcome::Failed, not_pending_message(id)));
         }
         if let Some(saved) = job.plan_to_apply()
             && let Err(why) = saved.check_unchanged(&PlanFingerprint::of_diff(changes))
         {
-            return refuse(Outcome::Conflict, why);
+            return Some((Outcome::Conflict, why));
         }
         if job.record.part_of().is_none()
-            && let Some(why) = self.unconfirmed_overlap(changes, resolved)
+            && let Some(why) = self.unconfirmed_overlap(&plan.writes, changes, resolved)
         {
-            return refuse(Outcome::Conflict, why);
+            return Some((Outcome::Conflict, why));
         }
         job.confirm_within_s()?;
-        if self.unconfirmed.len() >= UNCONFIRMED_MAX {
-            let why = format!("{UNCONFIRMED_MAX} changes wait for a confirmation; confirm some");
-            return refuse(Outcome::Declined, why);
-        }
-        let what = irreversible_effect(plan, pending?)?;
-        refuse(
+        let deletes_user = pending.is_some_and(|pending| !pending.accounts.ended.is_empty());
+        let what =
+            irreversible_effect(&plan.writes, changes).or(deletes_user.then_some(USER_DELETION));
+        let why = what.map(irreversible_message);
+        Some((
             Outcome::Declined,
-            format!("a revert cannot undo {what}; leave out `confirm_within_s`"),
-        )
+            why.or_else(|| self.check_unconfirmed_limit(&job.record.user).err())?,
+        ))
     }
 
-    /// Describes the first unconfirmed change that `changes` overlap, other than `resolved`.
-    fn unconfirmed_overlap(&self, changes: &[Change], resolved: Option<&str>) -> Option<String> {
+    /// Describes the first unconfirmed change that a job overlaps, other than `resolved`. A job
+    /// without changes counts by its writes, because a revert would undo what it has asked for.
+    fn unconfirmed_overlap(
+        &self,
+        writes: &[PlannedStateWrite],
+        changes: &[Change],
+        resolved: Option<&str>,
+    ) -> Option<String> {
+        let idle_writes =
+            writes.iter().filter(|_| changes.is_empty()).filter_map(|write| match write {
+                PlannedStateWrite::Set { path, .. } | PlannedStateWrite::Remove { path } => {
+                    Some(path)
+                }
+                _ => None,
+            });
+        let paths = changes.iter().map(|change| &change.path).chain(idle_writes);
         let mut others = self.unconfirmed.values().filter(|other| resolved != Some(&*other.job));
         others.find_map(|other| {
-            let mut paths = changes.iter().map(|change| ConfigPath::from_unchecked(&change.path));
-            let path = paths.find(|path| other.overlaps(path))?;
+            let path = paths.clone().find_map(|path| other.overlapping_path(path))?;
             Some(format!(
                 "job {} has changed {path} and waits for a confirmation; run config_confirm or \
                  config_revert for it first",
@@ -91,30 +122,6 @@ impl State {
     }
 }
 
-/// Names what the job changes outside the configuration.
-fn irreversible_effect(plan: &JobPlan, pending: &EvaluatedPlanWrites) -> Option<&'static str> {
-    let outside = plan.writes.iter().find_map(|write| match write {
-        PlannedStateWrite::Set { .. } | PlannedStateWrite::Remove { .. } => None,
-        PlannedStateWrite::Credential { .. } | PlannedStateWrite::CredentialRemove { .. } => {
-            Some("a change of a password")
-        }
-        PlannedStateWrite::JoinToken { .. } | PlannedStateWrite::JoinTokenUsed { .. } => {
-            Some("a join token")
-        }
-        PlannedStateWrite::Permit { .. } | PlannedStateWrite::PermitRevoke { .. } => {
-            Some("a change of permits")
-        }
-        PlannedStateWrite::LockRelease { .. }
-        | PlannedStateWrite::ClockAccept { .. }
-        | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),
-    });
-    let has_files = |change: &Change| {
-        SECTIONS_WITH_FILES.contains(&ConfigPath::from_unchecked(&change.path).section())
-    };
-    let deletes_user = !pending.accounts.ended.is_empty();
-    outside.or(deletes_user.then_some("the deletion of a user")).or(pending
-        .changes
-        .iter()
-        .any(has_files)
-        .then_some("a change of files on the nodes"))
+fn irreversible_message(what: &str) -> String {
+    format!("a revert cannot undo {what}; leave out `confirm_within_s`")
 }

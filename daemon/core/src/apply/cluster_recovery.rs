@@ -187,7 +187,8 @@ impl State {
         self.plans.clear();
         let is_restored = new.cause == ClusterIncarnationCause::Restored;
         let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
-            let resumes_schedule = is_restored && change.overlaps(&path(&[schedules::SECTION]));
+            let resumes_schedule =
+                is_restored && change.overlapping_path(schedules::SECTION).is_some();
             let lacks_key = new.drop_secrets && change.has_old_secrets();
             !resumes_schedule && !lacks_key
         };

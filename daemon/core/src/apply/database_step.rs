@@ -45,6 +45,9 @@ impl State {
                 if !is_running && !before.held =>
             {
                 let mut seeded = before.reseeded(*node, *timeline, job, entry.index);
+                if self.feature_level >= feature_level::BACKUPS {
+                    seeded.why = format!("job {job} replaced its data");
+                }
                 seeded.unwritable_since_us = self.clock_us;
                 self.databases.insert(id.clone(), seeded);
             }

@@ -4,7 +4,7 @@ import { pageUrl } from "../address.js";
 import { denialReason, read, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "../view/json.js";
-import { toTimestamp } from "../view/time.js";
+import { time, toTimestamp, withZone } from "../view/time.js";
 import { ACTIONS, badge, card, definitionList, jobButton, notice, table } from "../view/widgets.js";
 import { TIMELINE_COLUMNS } from "./timeline.js";
 
@@ -12,6 +12,7 @@ const RELOAD_MS = 2000;
 /** Events reload less often than the state, because the master reads the history for them. */
 const EVENTS_RELOAD_MS = 30_000;
 const EVENTS_MAX = 20;
+const BACKUPS_MAX = 20;
 
 /** The label and the colour of each of ConfD's states. @type {Record<string, string[]>} */
 const STATES = {
@@ -51,6 +52,9 @@ function largestLag(info) {
 }
 
 /** @param {any} info */
+const lastBackup = (info) => (info.last_backup ? time(info.last_backup) : "never");
+
+/** @param {any} info */
 const severity = (info) => 2 * Number(info.state === "startup") + Number(info.problems.length > 0);
 
 /** @type {import("../view/widgets.js").Column[]} */
@@ -68,6 +72,7 @@ const LIST_COLUMNS = [
   },
   { head: "Failover", cell: failoverBadge, wide: true },
   { head: "Lag", cell: (info) => html`<span class="whole">${largestLag(info)}</span>`, wide: true },
+  { head: withZone("Backup"), cell: lastBackup, wide: true },
   { head: "Problem", cell: (info) => escapeInvisible(info.problems[0] ?? "") },
 ];
 
@@ -140,6 +145,38 @@ const parameterTable = (info) =>
     "All parameters have their default.",
   );
 
+/** @param {string} db_name @param {any[]} backups */
+const backupTable = (db_name, backups) =>
+  table(
+    [
+      { head: "Began (UTC)", cell: (one) => html`<span class="whole">${one.timestamp}</span>` },
+      {
+        head: "Level",
+        cell: (one) => html`${one.level} ${one.usable ? null : badge("unfinished", "doubtful")}`,
+      },
+      { head: "Size", cell: (one) => one.usage, wide: true },
+      { head: "Volume", cell: (one) => one.volume, wide: true },
+      { head: "Expires (UTC)", cell: (one) => one.expire || "never", wide: true },
+      {
+        head: ACTIONS,
+        cell: (one) =>
+          one.usable ? jobButton("Restore", "db_restore", { db_name, backup_id: one.id }) : null,
+      },
+    ],
+    backups,
+    "No backups.",
+  );
+
+/** Lists the newest backups, or says why the store cannot be read. @param {string} db_name */
+async function loadBackups(db_name) {
+  try {
+    const backups = await readOrThrow("db_backup_list", { db_name });
+    return backupTable(db_name, backups.slice(-BACKUPS_MAX).reverse());
+  } catch (error) {
+    return notice("bad", /** @type {Error} */ (error).message);
+  }
+}
+
 /** @param {any} info */
 const summary = (info) =>
   definitionList({
@@ -147,6 +184,8 @@ const summary = (info) =>
     Failover: failoverBadge(info),
     Standbys: standbyCount(info),
     Reserves: info.nodes.reserve.join(", ") || "none",
+    [withZone("Last backup")]: lastBackup(info),
+    "Backup schedules": Object.keys(info.config.backups).map(escapeInvisible).join(", ") || "none",
     PostgreSQL: info.version,
     Memory: info.config.memory,
     Volume: info["persistent volume"],
@@ -155,7 +194,12 @@ const summary = (info) =>
 /** @param {any} info */
 function jobButtons({ name: db_name, config }) {
   const jobs = config.running
-    ? { Configure: "db_configure", Restart: "db_restart", Stop: "db_stop" }
+    ? {
+        Configure: "db_configure",
+        "Back up": "db_backup_start",
+        Restart: "db_restart",
+        Stop: "db_stop",
+      }
     : { Start: "db_start", Configure: "db_configure" };
   const buttons = Object.entries(jobs).map(([label, job]) => jobButton(label, job, { db_name }));
   return html`<div class="row">${buttons}</div>`;
@@ -168,11 +212,14 @@ export function database({ rest: name }) {
   let info;
   /** @type {{rows: any[], until: number, state?: string}} */
   let events = { rows: [], until: 0 };
+  /** @type {unknown} */
+  let backups;
   const details = () => [
     info.problems.map((/** @type {string} */ text) => notice("bad", text)),
     jobButtons(info),
     card("", summary(info)),
     card("Instances", instanceTable(info)),
+    info.last_backup && card("Backups", backups ?? "Reading the store…"),
     card("Parameters", parameterTable(info)),
     card("Events and jobs", [
       table(TIMELINE_COLUMNS, events.rows, "Nothing happened in the last day."),
@@ -188,6 +235,8 @@ export function database({ rest: name }) {
       info = await readOrThrow("db_info", { db_name: name });
       const state = JSON.stringify([info.state, info.primary, info.failover_ready, info.config]);
       if (state !== events.state || Date.now() > events.until) {
+        // The page does not wait for the list, because a store may hang.
+        if (info.last_backup) loadBackups(name).then((content) => (backups = content));
         const since = toTimestamp("1d");
         const { rows } = await read("what_happened", { about, since, limit: EVENTS_MAX });
         events = { rows: rows.reverse(), until: Date.now() + EVENTS_RELOAD_MS, state };

@@ -43,7 +43,16 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
     precheck: |params| check_param_range(params, "timeout", 0..=TIMEOUT_MAX_S),
     targets: |state, _, params| {
         let database = find_database(state, params)?;
-        let targets = JobTargets::from_nodes(database.instance_nodes());
+        let mut nodes = database.instance_nodes();
+        if params.contains_key("node_list") {
+            // The job itself also takes the id of a node that has left the cluster.
+            let named = crate::node_selector::node_targets(state, params, "node_list");
+            nodes.extend(named.unwrap_or_default().nodes);
+        }
+        if params.contains_key("num_new_nodes") {
+            nodes.extend(&database.config.reserve);
+        }
+        let targets = JobTargets::from_nodes(nodes);
         Ok(targets.using(state, &["databases", &database.name]))
     },
     ..READ

@@ -1,28 +1,31 @@
-//! `db_configure`: changes a database's parameters, memory, port or password.
+//! `db_configure`: changes a database's parameters, memory, port, password or version.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterCheck};
 use super::rolling_restart::{self, RollingRestart};
-use super::{db_set, node_checks};
+use super::{db_set, major_upgrade, node_checks};
 use crate::data_volumes::{self, VolumeRequester};
 use crate::database_handle::{DatabaseHandle, after_a_change};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::database_health::DatabaseHealth;
 use tiebeam_databases::node_requests::{AdminPasswordChange, VolumeOperation};
 use tiebeam_databases::size_units::format_size;
+use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_configure",
-        summary: "Change a database's parameters, memory, port or password",
+        summary: "Change a database's parameters, memory, port, password or version",
         description: "PostgreSQL checks the new values first, and a wrong one changes nothing. \
             Running instances load the change at once. Returns `{pending_restart}`, the names of \
-            the parameters that wait for `db_restart`.",
+            the parameters that wait for `db_restart`. A dry run makes all checks. With `version` it runs \
+            `pg_upgrade --check`, also on a running database, and returns `{from, to, check, needs}`.",
         params: &[
             DB_NAME,
             Param::optional("params", ParamType::Lines, "all parameters, as name=value"),
@@ -47,13 +50,26 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Bool,
                 "restart as db_restart does, if a parameter needs it (default: false)",
             ),
+            Param::optional(
+                "version",
+                ParamType::IntOrLine,
+                "a newer major version of PostgreSQL; the database must be stopped",
+            ),
             TIMEOUT,
         ],
         examples: &[r#"{"db_name": "shop", "params_add": "max_connections=200", "restart": true}"#],
         precheck: |params| {
             (database_lookup::ACT.precheck)(params)?;
+            major_upgrade::version_param(params)?;
             parameter_checks::check_common_params(params)
         },
+        state_check: |state, _, params| {
+            if params.contains_key("version") && state.feature_level < feature_level::BACKUPS {
+                return Err(RpcError::not_in_this_version("version"));
+            }
+            database_lookup::find_database(state, params).map(drop)
+        },
+        has_preview: true,
         ..database_lookup::RESTART
     },
     run: |run| Box::pin(db_configure(run)),
@@ -187,8 +203,14 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
 
 async fn db_configure(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::named_database(&run)?;
+    if let Some(version) = major_upgrade::version_param(run.params())? {
+        return major_upgrade::upgrade(&database, version).await;
+    }
     let change = run.memoize_across_reruns("plan", plan_change(&database)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));
+    if run.is_action_dry_run() {
+        return Ok(Value::Null);
+    }
     db_set::write_change(&database, "configure", &change.old, &change.new).await?;
     if let Some(primary) = change.password_node {
         set_password(&database, primary).await.map_err(after_a_change)?;

@@ -18,7 +18,8 @@ pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_delete",
         summary: "Delete a stopped database with its data",
-        description: "Removes every instance's directory. This cannot be undone. An offline node \
+        description: "Removes every instance's directory and the backup schedules, but no backup. \
+            This cannot be undone. An offline node \
             keeps its directory, and lists it under `problems` when it is back.",
         params: &[
             DB_NAME,

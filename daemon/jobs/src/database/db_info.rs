@@ -1,5 +1,6 @@
 //! `db_info`: describes a database and its instances.
 
+use super::backup_schedules::{backup_schedules, describe_schedule};
 use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -9,6 +10,7 @@ use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::agent_protocol::InstanceRole;
 use tiebeam_databases::database_config::node_host;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_proto::time::Time;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,10 +18,11 @@ pub(crate) static JOB: Job = Job {
         summary: "Show a database, its instances and its problems",
         description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \
             `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
-            `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart` \
-            and `instances`, which are those of active and suspended nodes. Each has `node`, \
+            `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart`, \
+            `last_backup` and `instances`, which are those of active and suspended nodes. Each has `node`, \
             `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is `primary`, \
-            `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`.",
+            `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
+            `config.backups` has the backup schedules.",
         ..database_lookup::READ
     },
     run: |run| Box::pin(db_info(run)),
@@ -41,6 +44,10 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     let nodes = BTreeSet::from_iter(health.instances.keys().chain(&config.suspended));
     let instances = nodes.into_iter().map(|node| describe_instance(&state, &health, *node));
     let problems = health.problems(&state);
+    let schedules = backup_schedules(&state, &health.database.name);
+    let mut shown_config = json!(config);
+    shown_config["backups"] =
+        schedules.iter().map(|(name, schedule)| (name, describe_schedule(schedule))).collect();
     Ok(json!({
         "name": health.database.name,
         "state": health.run_state(),
@@ -53,7 +60,8 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
             "failed": names(&failed),
         },
         "persistent volume": config.volume,
-        "config": config,
+        "config": shown_config,
+        "last_backup": config.backup_end_s.map(|seconds| Time(seconds * 1_000_000)),
         "connect": health.database.connection_uri(&state),
         "primary": primary.map(|node| state.node_name(node)),
         "failover_ready": health.is_failover_ready(),

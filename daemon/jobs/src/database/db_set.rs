@@ -1,5 +1,6 @@
 //! `db_set`: the internal child job that changes a database's entry. `job_list` omits this job.
 
+use super::backup_schedules::{backup_schedules, schedule_path};
 use super::database_lookup::{self, DB_NAME};
 use super::node_checks::port_user;
 use crate::database_handle::DatabaseHandle;
@@ -133,6 +134,10 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     }
     if run.bool_param("remove", false) {
         run.remove_config(&at)?;
+        run.last_change_revision(&path(&[tiebeam_core::schedules::SECTION]));
+        for backup_name in backup_schedules(&run.state(), name).keys() {
+            run.remove_config(&schedule_path(name, backup_name))?;
+        }
     }
     Ok(Value::Null)
 }

@@ -1,8 +1,14 @@
 //! The jobs of the group `database`. They change the configuration by the child job `db_set`, and
 //! then wait for the instances, which the agents and the master's controller move.
 
+mod backup_lookup;
+pub mod backup_maintenance;
+mod backup_params;
+pub mod backup_schedules;
 mod creation_checks;
 mod database_lookup;
+pub mod db_backup_list;
+pub mod db_backup_start;
 pub mod db_configure;
 pub mod db_create;
 pub mod db_delete;
@@ -11,13 +17,17 @@ pub mod db_info;
 pub mod db_list;
 pub mod db_reset;
 pub mod db_restart;
+pub mod db_restore;
 pub mod db_set;
 pub mod db_start;
 pub mod db_state;
 pub mod db_stop;
 pub mod db_switchover;
+mod major_upgrade;
+mod new_data;
 mod node_checks;
 mod node_list_plan;
 pub mod node_lists;
 mod parameter_checks;
 mod rolling_restart;
+pub mod running_backup;

@@ -84,6 +84,10 @@ pub(crate) fn device_targets(
     for (param, section) in USED_ENTRIES {
         targets = targets.using(state, &[section, &[str_param(params, param)]].concat());
     }
+    let rows = params.get("rows").and_then(Value::as_array).into_iter().flatten();
+    for image in rows.filter_map(|row| row["image"].as_str()) {
+        targets = targets.using(state, &["firmware", "images", image]);
+    }
     Ok(targets)
 }
 

@@ -195,6 +195,9 @@ stub! {
     {
         Box::pin(async { Err(not_provided_error("query_node").to_string()) })
     }
+    fn cancel_backup(&self, job: u64, user: String) -> StubFuture<Result<(), JobError>> {
+        Box::pin(async { Err(not_provided_error("cancel_backup")) })
+    }
     fn propose_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("propose_step")) })
     }

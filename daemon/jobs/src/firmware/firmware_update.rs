@@ -23,7 +23,7 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The parameters for applying an update plan. All other parameters are for creating a plan.
-const APPLY_PARAMS: [&str; 7] =
+pub(crate) const APPLY_PARAMS: [&str; 7] =
     ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 /// The parameters that a caller who only has a permit (delegated right) may not use.
 const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];

@@ -10,7 +10,7 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
 use tiebeam_proto::time::Time;
 
-const UTC: &str = "UTC";
+pub(crate) const UTC: &str = "UTC";
 const PATTERN_BYTES_MAX: usize = 256;
 /// A pattern is tried from 2026 on to see whether it ever comes.
 const TRIAL_START: Time = Time(1_767_225_600_000_000);
@@ -21,7 +21,7 @@ pub(super) const CRON: Param = Param::mandatory(
     "minute, hour, day, month and weekday, such as '30 2 * * *'; six fields begin with the \
         second; or @hourly, @daily, @weekly, @monthly, @yearly",
 );
-pub(super) const ZONE: Param =
+pub(crate) const ZONE: Param =
     Param::optional("zone", ParamType::Line, "a time zone such as Europe/Berlin (default: UTC)");
 
 /// Looks up a time zone by its IANA name.
@@ -42,12 +42,24 @@ pub(super) fn zone_param(params: &Params) -> &str {
 }
 
 /// Refuses a pattern that is malformed or never comes.
-pub(super) fn check_pattern(params: &Params) -> Result<(), RpcError> {
-    let pattern = CronPattern::parse(pattern_param(params), UTC, &|_| None)?;
+pub(crate) fn check_pattern(pattern: &str) -> Result<(), RpcError> {
+    let pattern = CronPattern::parse(pattern, UTC, &|_| None)?;
     match pattern.next_after(TRIAL_START) {
         Some(_) => Ok(()),
         None => Err(invalid_pattern("no date fits this pattern")),
     }
+}
+
+/// Refuses the parser's extensions to crontab(5). With them, a pattern can name only times that a
+/// change to summer time skips, and the search for its next time then takes seconds.
+fn check_no_extension(pattern: &str) -> Result<(), RpcError> {
+    let mut words = pattern.split(|letter: char| !letter.is_ascii_alphabetic());
+    let is_extension =
+        |word: &str| matches!(word.len(), 1 | 2 | 4) && word.contains(['L', 'l', 'W', 'w']);
+    if pattern.contains(['+', '#']) || words.any(is_extension) {
+        return Err(invalid_pattern("`+`, `#`, `L` and `W` are not supported"));
+    }
+    Ok(())
 }
 
 fn invalid_pattern(why: impl std::fmt::Display) -> RpcError {
@@ -61,6 +73,7 @@ impl CronPattern {
                 "a pattern has {PATTERN_BYTES_MAX} bytes at most"
             )));
         }
+        check_no_extension(pattern)?;
         let parser = CronParser::builder()
             .seconds(Seconds::Optional)
             .year(Year::Disallowed)

@@ -1,10 +1,10 @@
 //! The group `schedules`: jobs that run by a cron pattern. [`due_runs`] tells the master which runs
 //! to start.
 
-mod cron_pattern;
+pub(crate) mod cron_pattern;
 pub mod due_runs;
 pub(crate) mod pause_and_remove;
 pub(crate) mod schedule_add;
-mod schedule_config;
+pub(crate) mod schedule_config;
 pub(crate) mod schedule_list;
 pub(crate) mod schedule_times;

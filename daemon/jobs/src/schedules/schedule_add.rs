@@ -11,8 +11,8 @@ use tiebeam_core::deferred_jobs::START_WINDOW_S;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::schedules::SECTION;
-use tiebeam_core::user_name_reuse::account_creation_revision;
 use tiebeam_devices::network_address::is_valid_identifier;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 const SCHEDULES_MAX: usize = 1_000;
@@ -83,7 +83,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
     if !is_valid_identifier(name_param(params), 63) {
         return Err(RpcError::invalid("name", "give up to 63 letters, digits, `.`, `_` and `-`"));
     }
-    cron_pattern::check_pattern(params)?;
+    cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
     check_param_range(params, "start_within_s", 1..=YEAR_S)?;
     check_param_range(params, "deadline_s", 1..=YEAR_S)?;
     scheduled_call(params).map(drop)
@@ -107,54 +107,56 @@ fn check_caller_may_run(
     (job.state_check)(state, caller, &params).map_err(about_params)
 }
 
-/// Declines the job if the name is another user's, or if there is no room for a further schedule.
-fn check_name_and_limits(run: &Run) -> Result<(), JobError> {
+/// Creates or replaces the schedule `name`, if there is room. Returns its first due time.
+pub(crate) fn write_schedule(
+    run: &Run,
+    name: &str,
+    schedule: &ScheduleConfig,
+) -> Result<Option<Time>, JobError> {
+    let zones = |zone: &str| run.clock().time_zone(zone);
+    let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones)?;
     run.last_change_revision(&path(&[SECTION]));
     let state = run.state();
-    let name = name_param(run.params());
-    let (same, others): (Vec<_>, Vec<_>) =
-        all_schedules(&state).into_iter().partition(|(other, _)| other == name);
+    let mut others = all_schedules(&state);
+    others.retain(|(other, _)| other != name);
+    if others.len() >= SCHEDULES_MAX {
+        let why = format!("the cluster has {SCHEDULES_MAX} schedules; remove one");
+        return Err(JobError::Declined(why));
+    }
     let own = others.iter().filter(|(_, other)| other.is_owned_by(&state, run.caller()));
-    let why = if same.iter().any(|(_, old)| !old.is_accessible_to(&state, run.caller())) {
-        format!("another user has a schedule {name}; choose another name")
-    } else if others.len() >= SCHEDULES_MAX {
-        format!("the cluster has {SCHEDULES_MAX} schedules; remove one")
-    } else if own.count() >= SCHEDULES_PER_USER_MAX && !state.can_cancel_any_job(run.caller()) {
-        format!("you have {SCHEDULES_PER_USER_MAX} schedules; remove one")
-    } else {
-        return Ok(());
-    };
-    Err(JobError::Declined(why))
+    if own.count() >= SCHEDULES_PER_USER_MAX && !state.can_cancel_any_job(run.caller()) {
+        let why = format!("you have {SCHEDULES_PER_USER_MAX} schedules; remove one");
+        return Err(JobError::Declined(why));
+    }
+    run.set_config(&path(&[SECTION, name]), json!(schedule))?;
+    Ok(pattern.next_after(run.clock().now()).filter(|_| !schedule.paused))
 }
 
 async fn schedule_add(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let cron = cron_pattern::pattern_param(run.params());
-    let zone = cron_pattern::zone_param(run.params());
-    let pattern = CronPattern::parse(cron, zone, &|zone| run.clock().time_zone(zone))?;
-    check_name_and_limits(&run)?;
+    let name = name_param(run.params());
+    let old = state.config.get_by_segments(&[SECTION, name]);
+    let old = old.and_then(|entry| ScheduleConfig::from_entry(entry));
+    if old.is_some_and(|old| !old.is_accessible_to(&state, run.caller())) {
+        let why = format!("another user has a schedule {name}; choose another name");
+        return Err(JobError::Declined(why));
+    }
     let (job, mut params) = scheduled_call(run.params())?;
     let mut secrets = Params::new();
     for name in job.secret_param_names(&state, &params) {
         let secret = params.insert(name.to_owned(), json!({"secret": "withheld"}));
         secrets.insert(name.to_owned(), secret.unwrap_or_default());
     }
+    let when = (cron_pattern::pattern_param(run.params()), cron_pattern::zone_param(run.params()));
     let seconds = |name: &str| run.param(name).and_then(Value::as_u64);
-    let entry = json!(ScheduleConfig {
-        cron: cron.to_owned(),
-        zone: zone.to_owned(),
-        job: job.name.to_owned(),
-        params: json!(params).to_string(),
-        user: run.caller().to_owned(),
-        account: account_creation_revision(&state.config, run.caller()).unwrap_or_default(),
-        paused: false,
+    let schedule = ScheduleConfig {
         start_within_s: seconds("start_within_s").unwrap_or(START_WINDOW_S),
         deadline_s: seconds("deadline_s"),
-    });
-    let at = path(&[SECTION, name_param(run.params())]);
-    run.set_config(&at, entry)?;
+        ..ScheduleConfig::of_caller(&run, when, job.name, &params)
+    };
+    let next = write_schedule(&run, name, &schedule)?;
     if !secrets.is_empty() {
-        run.set_secret(&at.child(SECRETS_KEY), &Value::Object(secrets))?;
+        run.set_secret(&path(&[SECTION, name, SECRETS_KEY]), &Value::Object(secrets))?;
     }
-    Ok(json!({"next": pattern.next_after(run.clock().now())}))
+    Ok(json!({"next": next}))
 }

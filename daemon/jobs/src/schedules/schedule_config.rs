@@ -2,9 +2,10 @@
 
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::deferred_jobs::START_WINDOW_S;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::schedules::SECTION;
@@ -56,11 +57,32 @@ pub struct ScheduleConfig {
 }
 
 impl ScheduleConfig {
+    /// An active schedule of the job's caller, with the default limits.
+    pub(crate) fn of_caller(
+        run: &Run,
+        (cron, zone): (&str, &str),
+        job: &str,
+        params: &Params,
+    ) -> Self {
+        ScheduleConfig {
+            cron: cron.to_owned(),
+            zone: zone.to_owned(),
+            job: job.to_owned(),
+            params: json!(params).to_string(),
+            user: run.caller().to_owned(),
+            account: account_creation_revision(&run.state().config, run.caller())
+                .unwrap_or_default(),
+            paused: false,
+            start_within_s: START_WINDOW_S,
+            deadline_s: None,
+        }
+    }
+
     pub(super) fn from_entry(entry: &ConfigNode) -> Option<ScheduleConfig> {
         serde_json::from_value(entry.to_redacted_value()).ok()
     }
 
-    pub(super) fn shown_params(&self) -> Params {
+    pub(crate) fn shown_params(&self) -> Params {
         serde_json::from_str(&self.params).unwrap_or_default()
     }
 
@@ -79,7 +101,7 @@ impl ScheduleConfig {
 }
 
 /// All schedules with their names, sorted by name.
-pub(super) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
+pub(crate) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
     let section = state.config.get_by_segments(&[SECTION]).and_then(|node| node.as_map());
     let entries = section.into_iter().flat_map(|section| section.iter());
     entries

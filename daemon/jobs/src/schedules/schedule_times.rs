@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
-            cron_pattern::check_pattern(params)?;
+            cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
             after_param(params)?;
             check_param_range(params, "count", 1..=100)
         },

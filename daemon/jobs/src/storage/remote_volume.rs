@@ -1,5 +1,7 @@
-//! The four ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
+//! The ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
+use crate::backup_stores::{self, SECTION};
+use crate::data_volumes::{self, ignored_param};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
@@ -11,12 +13,14 @@ use tiebeam_core::job_declaration::{
 };
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
+use tiebeam_databases::database_config;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image_store_protocol::DirectoryOrS3Volume;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};
 
-const SECTION: &str = "remote_volumes";
+const ACCESS_KEY: [&str; 2] = ["username", "s3_access_key"];
+const SECRET_KEY: [&str; 2] = ["password", "s3_secret_key"];
 const NAME: &str = "remote_volume_name";
 const ID: &str = "remote_volume_id";
 /// The lowest id of a remote volume. The value is the same as in ConfD, for compatibility.
@@ -43,8 +47,8 @@ pub(crate) static ADD: Job = Job {
     declaration: JobDeclaration {
         name: "remote_volume_add",
         summary: "Add a remote volume: an S3 bucket or a directory",
-        description: "`firmware_image_load` can then read from `volume://NAME/…`. Returns `{name, \
-            id}`.",
+        description: "Databases can then be backed up to it, and `firmware_image_load` can read \
+            from `volume://NAME/…`. Returns `{name, id}`.",
         params: &[
             Param::mandatory("vol_type", ParamType::Line, "the type of the volume: s3 or file"),
             Param::mandatory(
@@ -59,8 +63,13 @@ pub(crate) static ADD: Job = Job {
                 ParamType::Line,
                 "the credential that holds the access key and the secret key",
             ),
-            Param::optional("username", ParamType::Line, "the access key, for a new credential"),
+            Param::optional("username", ParamType::Line, "the access key, for a new credential")
+                .with_alternative_params(&["s3_access_key"]),
             Param::optional("password", ParamType::Line, "the secret key, for a new credential")
+                .with_alternative_params(&["s3_secret_key"])
+                .with_secrecy(JobParamRedaction::Password),
+            Param::optional("s3_access_key", ParamType::Line, "the same as `username`"),
+            Param::optional("s3_secret_key", ParamType::Line, "the same as `password`")
                 .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "region",
@@ -73,6 +82,10 @@ pub(crate) static ADD: Job = Job {
                 "the CA certificate for the server, in PEM format (default: the system's CA \
                     certificates)",
             ),
+            ignored_param("owner"),
+            ignored_param("allowed_users"),
+            ignored_param("labels"),
+            ignored_param("options"),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
         precheck: |params| check_param_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
@@ -92,10 +105,33 @@ pub(crate) static INFO: Job = Job {
         ..SINGLE_VOLUME
     },
     run: |run| {
-        Box::pin(async move {
-            let (name, volume) = find_volume(&run.state(), run.params())?;
-            Ok(merge_patch(Some(json!({"name": name})), &json!(volume)))
-        })
+        Box::pin(async move { Ok(describe_volume(find_volume(&run.state(), run.params())?)) })
+    },
+};
+
+pub(crate) static STATE: Job = Job {
+    declaration: JobDeclaration {
+        name: "remote_volume_state",
+        summary: "Check whether a remote volume can be read",
+        description: "A node with a database lists the volume by pgBackRest. Returns `[\"Online\"]`, \
+            or `[\"Offline\"]` with the reason as a warning.",
+        since_level: feature_level::BACKUPS,
+        ..INFO.declaration
+    },
+    run: |run| Box::pin(remote_volume_state(run)),
+};
+
+pub(crate) static LIST_DETAILS: Job = Job {
+    declaration: JobDeclaration {
+        name: "remote_volume_list_details",
+        summary: "Show all remote volumes",
+        description: "Returns the result of `remote_volume_info` for each volume.",
+        since_level: feature_level::BACKUPS,
+        ..LIST.declaration
+    },
+    run: |run| {
+        let volumes = backup_stores::remote_volumes(&run.state());
+        Box::pin(async move { Ok(volumes.into_iter().map(describe_volume).collect()) })
     },
 };
 
@@ -119,26 +155,52 @@ pub(crate) static REMOVE: Job = Job {
     declaration: JobDeclaration {
         name: "remote_volume_remove",
         summary: "Remove a remote volume",
-        description: "The volume's files and its credential are kept.",
+        description: "The volume's files and its credential are kept. Databases stop \
+            archiving their WAL to it.",
         ..SINGLE_VOLUME
     },
-    run: |run| {
-        Box::pin(async move {
-            let (name, _) = find_volume(&run.state(), run.params())?;
-            run.remove_config(&path(&[SECTION, &name]))?;
-            Ok(Value::Null)
-        })
-    },
+    run: |run| Box::pin(remote_volume_remove(run)),
 };
 
 fn find_volume(state: &State, params: &Params) -> Result<(String, DirectoryOrS3Volume), RpcError> {
-    let volumes = DeviceRegistry::from_config(&state.config).volumes;
-    let name = shared_params::str_param(params, NAME);
-    let Some(id) = params.get(ID) else {
-        return Ok((name.to_owned(), find_entry(&volumes, (NAME, "remote volume"), name)?.clone()));
-    };
-    let found = volumes.into_iter().find(|(_, volume)| *id == volume.id);
-    found.ok_or_else(|| RpcError::invalid(ID, "no remote volume has this number"))
+    backup_stores::find_remote_volume(state, params, [NAME, ID])
+}
+
+fn describe_volume((name, volume): (String, DirectoryOrS3Volume)) -> Value {
+    merge_patch(Some(json!({"name": name})), &json!(volume))
+}
+
+async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
+    let (name, volume) = find_volume(&run.state(), run.params())?;
+    if !backup_stores::can_hold_backups(&volume) {
+        return Err(JobError::failed("only a directory or a URL with https can be checked"));
+    }
+    let node = backup_stores::node_with_pgbackrest(&run);
+    match backup_stores::list_store(&run, node, &name, None).await? {
+        Ok(_) => Ok(json!(["Online"])),
+        Err(why) => {
+            run.warn(format!("{}: {why}", run.state().node_name(node)));
+            Ok(json!(["Offline"]))
+        }
+    }
+}
+
+async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
+    let (name, _) = find_volume(&run.state(), run.params())?;
+    run.last_change_revision(&path(&["databases"]));
+    for (database, resolved) in database_config::databases(&run.state()) {
+        if resolved.config.archive.is_some_and(|archive| archive.volume == name) {
+            run.remove_config(&path(&["databases", &database, "archive"]))?;
+            run.warn(format!("{database} archives its WAL no more; remove its backup schedules"));
+        }
+    }
+    run.remove_config(&path(&[SECTION, &name]))?;
+    Ok(Value::Null)
+}
+
+/// The value of a parameter that has two names.
+fn either_param<'a>(params: &'a Params, names: [&str; 2]) -> Option<&'a Value> {
+    names.into_iter().find_map(|name| params.get(name))
 }
 
 fn is_valid_volume_url(kind: &str, url: &str) -> bool {
@@ -159,13 +221,14 @@ fn volume_from_params(
 ) -> Result<(String, DirectoryOrS3Volume), RpcError> {
     let DeviceRegistry { volumes, credentials, .. } = DeviceRegistry::from_config(&state.config);
     let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
-    let has = |name| params.contains_key(name);
+    let has_access_key = either_param(params, ACCESS_KEY).is_some();
+    let has_secret_key = either_param(params, SECRET_KEY).is_some();
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
     let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
     let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
     let kind = shared_params::str_param(params, "vol_type").to_owned();
     let url = shared_params::str_param(params, "url").to_owned();
-    let new_credential = has("username").then(|| format!("volume-{name:.56}"));
+    let new_credential = has_access_key.then(|| format!("volume-{name:.56}"));
     check_name(NAME, &name)?;
     text("credential")
         .map(|name| find_entry(&credentials, ("credential", "credential"), &name))
@@ -179,8 +242,12 @@ fn volume_from_params(
         ),
         (!volumes.contains_key(&name), NAME, "a remote volume has this name already"),
         (volumes.values().all(|other| other.id != id), ID, "a remote volume has this number"),
-        (has("username") == has("password"), "password", "give `username` and `password`"),
-        (!(has("username") && has("credential")), "credential", "give this or `username`"),
+        (has_access_key == has_secret_key, "password", "give `username` and `password`"),
+        (
+            !(has_access_key && params.contains_key("credential")),
+            "credential",
+            "give this or `username`",
+        ),
         (
             new_credential.iter().all(|own| !credentials.contains_key(own)),
             "username",
@@ -207,9 +274,14 @@ fn volume_from_params(
 async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
-    if let Some((own, secret)) = volume.credential.as_ref().zip(run.param("password")) {
+    data_volumes::warn_about_ignored_params(&run, ADD.declaration.params);
+    let secret_key = either_param(run.params(), SECRET_KEY);
+    if let Some((own, secret)) = volume.credential.as_ref().zip(secret_key) {
         let at = path(&["credentials", own]);
-        run.set_config(&at, json!({"user": run.str_param("username"), "ipmi": false}))?;
+        run.set_config(
+            &at,
+            json!({"user": either_param(run.params(), ACCESS_KEY), "ipmi": false}),
+        )?;
         run.set_secret(&at.child("secret"), secret)?;
     }
     run.set_config(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;

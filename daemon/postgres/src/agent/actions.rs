@@ -5,11 +5,14 @@ use crate::control_file::ControlFile;
 use crate::daemon_pipes::AgentDaemonPipes;
 use crate::instance_directory::remove_tree;
 use crate::primary_connection::PrimaryDataCopy;
+use crate::programs::PostgresPrograms;
 use crate::psql_session::{local_psql, sql_literal};
 use crate::server_log::ServerLogOffset;
 use crate::server_process::send_signal;
+use crate::wal_archiver::{self, WalArchiveMode};
 use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
+use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
 use tiebeam_databases::agent_rules::observation::{
     InstanceObservation, OldDataDisposal, PostgresAgentAction, ReplicationSettings,
@@ -36,6 +39,7 @@ impl PostgresAgent {
             PostgresAgentAction::Start(settings) => self.start_server(settings, input, pipes),
             PostgresAgentAction::StopFast => {
                 self.checkpoint_before_stop(input, pipes);
+                self.prepare_archiver_for_stop(input);
                 self.stop_server(true, pipes)
             }
             PostgresAgentAction::StopImmediately => self.stop_server(false, pipes),
@@ -52,6 +56,11 @@ impl PostgresAgent {
             PostgresAgentAction::Promote { from, epoch } => {
                 self.promoted = Some(Instant::now());
                 timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
+                if input.archive.is_some() {
+                    self.configure(input, self.settings.clone())?;
+                    let fork = WalPosition { timeline: *from, ..input.spec.failover.fork };
+                    wal_archiver::mark_unarchived(&self.directory.data, fork)?;
+                }
                 self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
             }
             PostgresAgentAction::RestartWithLowerLimits => {
@@ -90,6 +99,7 @@ impl PostgresAgent {
         pipes: &mut AgentDaemonPipes,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
+        self.use_version(self.directory.data_version().unwrap_or(input.version), input)?;
         server_config::write_access_files(&self.directory, &self.system_user)?;
         self.configure(input, settings.clone())?;
         self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
@@ -139,9 +149,47 @@ impl PostgresAgent {
         input: &PostgresAgentInput,
         settings: ReplicationSettings,
     ) -> Result<(), String> {
-        if server_config::write_config(&self.directory, input, &settings)? {
+        self.write_config(input, settings, WalArchiveMode::for_input(input))
+    }
+
+    /// Switches to the programs of another major version, after an upgrade or a restore.
+    fn use_version(&mut self, version: u32, input: &PostgresAgentInput) -> Result<(), String> {
+        if version != self.version {
+            self.programs = PostgresPrograms::find(&input.settings, version)?;
+            self.version = version;
+        }
+        Ok(())
+    }
+
+    /// A shutdown waits for the archiver. After `db_stop` that gets a last commit into the archive.
+    /// A switchover must not wait for the store, and leaves the WAL to the next primary.
+    fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentInput) {
+        if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
+            return;
+        }
+        // After an error, the stop only takes longer, or the last moment cannot be restored.
+        if input.spec.running {
+            let _ = self.write_config(input, self.settings.clone(), WalArchiveMode::Keep);
+        } else {
+            let _ = self.execute(crate::backup::MARKER_COMMIT);
+        }
+    }
+
+    fn write_config(
+        &mut self,
+        input: &PostgresAgentInput,
+        settings: ReplicationSettings,
+        archive_mode: WalArchiveMode,
+    ) -> Result<(), String> {
+        if server_config::write_config(&self.directory, input, &settings, &archive_mode)? {
             self.server.reload();
         }
+        let was_sending = matches!(self.archive_mode, Some(WalArchiveMode::Send(..)));
+        if was_sending && self.archive_mode.as_ref() != Some(&archive_mode) {
+            // A push to a store that hangs would block the archiver.
+            self.server.kill_all("pgbackrest");
+        }
+        self.archive_mode = Some(archive_mode);
         self.settings = settings;
         self.written_revision = Some(input.spec.revision);
         Ok(())
@@ -188,6 +236,7 @@ impl PostgresAgent {
         pipes: &mut AgentDaemonPipes,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
+        self.use_version(input.version, input)?;
         let copy = self.data_copy(input).base_backup(pipes);
         let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
             && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);

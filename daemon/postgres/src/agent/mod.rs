@@ -13,6 +13,7 @@ use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
 use crate::server_log::{ServerLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
+use crate::wal_archiver::{WalArchiveMode, WalArchiverMonitor};
 use crate::{control_file, server_config, system_user, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
@@ -35,6 +36,8 @@ const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 struct PostgresAgent {
     directory: InstanceDirectory,
     programs: PostgresPrograms,
+    /// The major version of `programs`.
+    version: u32,
     system_user: String,
     rules: PostgresAgentRules,
     saved_metadata: InstanceMetadata,
@@ -45,6 +48,9 @@ struct PostgresAgent {
     settings: ReplicationSettings,
     /// The revision in the configuration file that this agent wrote last.
     written_revision: Option<u64>,
+    /// The archive mode in that file.
+    archive_mode: Option<WalArchiveMode>,
+    archiver: WalArchiverMonitor,
     /// The last checkpoint, with its `psql` while it runs.
     checkpoint: Option<(u64, Option<Child>)>,
     primary_check: PrimaryReadinessCheck,
@@ -117,6 +123,7 @@ impl PostgresAgent {
         let metadata = directory.read_metadata()?;
         Ok(PostgresAgent {
             programs,
+            version: input.version,
             system_user: user.name,
             rules: PostgresAgentRules::new(metadata.clone()),
             saved_metadata: metadata,
@@ -125,6 +132,8 @@ impl PostgresAgent {
             has_session_ended: false,
             settings: server_config::read_settings(&directory).unwrap_or_default(),
             written_revision: None,
+            archive_mode: None,
+            archiver: WalArchiverMonitor::default(),
             checkpoint: None,
             primary_check: PrimaryReadinessCheck::default(),
             ready_primary: None,
@@ -204,7 +213,8 @@ impl PostgresAgent {
     fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) {
         let Some(poll) = seen.poll() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
-        let is_outdated = self.written_revision != Some(input.spec.revision);
+        let is_outdated = self.written_revision != Some(input.spec.revision)
+            || self.archive_mode != Some(WalArchiveMode::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
             // A failure shows at the next action that writes the file.
             let _ = self.configure(input, self.settings.clone());
@@ -330,7 +340,12 @@ impl PostgresAgent {
             let paths = found.into_iter().map(|(path, _)| path).collect();
             self.set_aside = (paths, Some(Instant::now()));
         }
+        if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
+            self.archiver = WalArchiverMonitor::default();
+        }
+        let is_archiving = status.role == InstanceRole::Primary && input.archive.is_some();
         InstanceStatus {
+            archiver: is_archiving.then(|| self.archiver.status(&self.directory, status.epoch)),
             replay_lag_bytes: self.session.as_ref().and_then(|session| session.replay_lag_bytes),
             loaded: self.session.as_ref().and_then(|session| session.loaded.clone()),
             pid: self.server.running_pid(),

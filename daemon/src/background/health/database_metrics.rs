@@ -23,6 +23,12 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
             samples.extend(instance_samples(engine, &database));
         }
         if engine.is_master() {
+            let backup_end_s = database.config.backup_end_s.map(i64::unsigned_abs);
+            samples.push((
+                "backup_end_seconds",
+                "End of the newest backup, Unix time",
+                backup_end_s,
+            ));
             samples.extend(database_samples(&engine.database_health(&state, database)));
         }
         let label = [("database", name)];
@@ -37,7 +43,7 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
     }
 }
 
-fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSample; 6] {
+fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSample; 7] {
     let status = engine.database_statuses.fresh_local(&database.config.id).unwrap_or_default();
     let is_up = matches!(status.role, InstanceRole::Primary | InstanceRole::Standby);
     let is_primary = engine.is_writable_primary(database);
@@ -52,16 +58,23 @@ fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSampl
             "Free bytes on the instance's disk",
             status.disk_bytes.map(|[free, _]| free),
         ),
+        (
+            "archive_waiting_segments",
+            "WAL segments that wait for the store",
+            status.archiver.map(|archiver| archiver.waiting_segments),
+        ),
         ("disk_bytes", "Size of the instance's disk", status.disk_bytes.map(|[_, total]| total)),
     ]
 }
 
-fn database_samples(health: &DatabaseHealth) -> [GaugeSample; 4] {
+fn database_samples(health: &DatabaseHealth) -> [GaugeSample; 5] {
     let config = &health.database.config;
     let has_standbys = config.active.len() + config.vacancies > 1;
     let wants_failover = config.running && has_standbys && health.database.is_synchronous();
     let is_writable = health.run_state() == DatabaseRunState::Running;
+    let is_unarchived = config.running && health.archive_problem().is_some();
     [
+        ("archive_failing", "Whether it has backups, and its WAL is not archived", is_unarchived),
         ("wanted", "Whether the database should run", config.running),
         ("writable", "Whether the database takes writes", is_writable),
         ("failover_wanted", "Whether it is set up for automatic failover", wants_failover),

@@ -104,9 +104,10 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
             let operation = VolumeOperation::StopInstance { directory: name_of(&instance) };
             let request =
                 VolumeNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
-            let input =
-                postgres_process::request_input(&settings.databases, settings.listen.ip(), request);
-            if let Err(error) = postgres_process::run_request(&program, &input).await {
+            let timeout_s = request.operation.timeout_s();
+            let listen = settings.listen.ip();
+            let input = postgres_process::request_input(&settings.databases, listen, request, None);
+            if let Err(error) = postgres_process::run_request(&program, &input, timeout_s).await {
                 eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());
             }
         }

@@ -1,0 +1,202 @@
+//! The backups in a store, and the rules that choose among them: which to build on, which to
+//! remove, and which to restore.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The store's clock dates the archived WAL, and it may differ from the database's.
+const CLOCK_TOLERANCE_US: i64 = 5_000_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredBackup {
+    /// The name of the archive that holds the backup.
+    pub archive: String,
+    /// pgBackRest's name of the backup.
+    pub label: String,
+    /// The label of the backup that this one builds on.
+    pub prior: Option<String>,
+    pub database: String,
+    pub database_id: String,
+    /// The sequence number of the job that made the backup.
+    pub bid: u64,
+    pub level: u32,
+    /// The major version of PostgreSQL.
+    pub version: u32,
+    pub started_s: i64,
+    /// The time of the commit that confirmed the backup. Without it the backup is unusable, because
+    /// its primary may have been deposed.
+    pub confirmed_us: Option<i64>,
+    pub expires_s: Option<i64>,
+    pub stored_bytes: u64,
+    /// The size of the restored data.
+    pub data_bytes: u64,
+    /// The number of the last WAL segment that the backup itself needs.
+    pub last_segment: u64,
+    /// Present only if the listing was asked for it.
+    pub wal: Option<WalCoverage>,
+}
+
+/// How far the archived WAL reaches from a backup without a missing segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalCoverage {
+    /// The time at which the last of these segments was archived.
+    pub until_s: i64,
+    /// Whether the archive has later segments, beyond a missing one.
+    pub has_gap: bool,
+}
+
+impl WalCoverage {
+    /// `segments` has the time at which each segment number was archived.
+    pub fn after(last_segment: u64, segments: &BTreeMap<u64, i64>) -> WalCoverage {
+        let mut coverage = WalCoverage::default();
+        for (expected, (number, archived_s)) in (last_segment..).zip(segments.range(last_segment..))
+        {
+            if *number != expected {
+                return WalCoverage { has_gap: true, ..coverage };
+            }
+            coverage.until_s = coverage.until_s.max(*archived_s);
+        }
+        coverage
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupListing {
+    /// The names of the archives, including those without a backup.
+    pub archives: Vec<String>,
+    /// Oldest first.
+    pub backups: Vec<StoredBackup>,
+    /// The error of each archive that cannot be read.
+    pub errors: Vec<String>,
+}
+
+impl StoredBackup {
+    pub fn has_expired(&self, now_s: i64) -> bool {
+        self.expires_s.is_some_and(|expires_s| expires_s <= now_s)
+    }
+
+    /// The first and the last time that this backup and its WAL can restore.
+    pub fn restorable_us(&self) -> Option<(i64, i64)> {
+        let from_us = self.confirmed_us?;
+        Some((from_us, from_us.max(self.wal?.until_s.saturating_mul(1_000_000))))
+    }
+
+    pub fn can_restore(&self, time_us: i64) -> bool {
+        let reaches = |(from, until)| (from..=until + CLOCK_TOLERANCE_US).contains(&time_us);
+        self.restorable_us().is_some_and(reaches)
+    }
+}
+
+impl BackupListing {
+    pub fn prior_of(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
+        let prior = backup.prior.as_ref()?;
+        self.backups.iter().find(|other| other.archive == backup.archive && other.label == *prior)
+    }
+
+    /// The backups that a restore of `backup` reads too, newest first.
+    pub fn dependencies<'a>(
+        &'a self,
+        backup: &StoredBackup,
+    ) -> impl Iterator<Item = &'a StoredBackup> + use<'a> {
+        std::iter::successors(self.prior_of(backup), |prior| self.prior_of(prior))
+            .take(self.backups.len())
+    }
+
+    /// The level that a new backup in `archive` can have. It is 0 unless the newest backup is
+    /// usable, and its full backup has not expired.
+    pub fn possible_level(&self, archive: &str, wanted: u32, now_s: i64) -> u32 {
+        let newest = self.backups.iter().rfind(|backup| backup.archive == archive);
+        let usable = newest.filter(|backup| backup.confirmed_us.is_some());
+        let full = usable.map(|backup| self.dependencies(backup).last().unwrap_or(backup));
+        if full.is_some_and(|full| !full.has_expired(now_s)) { wanted } else { 0 }
+    }
+
+    /// The backups of a database that have expired or are unusable, and that no other one needs.
+    /// The newest usable backup always stays.
+    pub fn removable(&self, database_id: &str, now_s: i64) -> Vec<&StoredBackup> {
+        let own = || self.backups.iter().filter(|backup| backup.database_id == database_id);
+        let usable = || own().filter(|backup| backup.confirmed_us.is_some());
+        let kept = usable().filter(|backup| !backup.has_expired(now_s)).chain(usable().next_back());
+        let needed = Vec::from_iter(kept.flat_map(|kept| self.dependencies(kept).chain([kept])));
+        own().filter(|backup| !needed.contains(backup)).collect()
+    }
+}
+
+/// Joins the times that these backups can restore into ranges, oldest first.
+pub fn restorable_ranges_us<'a>(
+    backups: impl Iterator<Item = &'a StoredBackup>,
+) -> Vec<(i64, i64)> {
+    let mut each = Vec::from_iter(backups.filter_map(StoredBackup::restorable_us));
+    each.sort_unstable();
+    let mut ranges: Vec<(i64, i64)> = Vec::new();
+    for (from, until) in each {
+        match ranges.last_mut() {
+            Some((_, end)) if from <= *end => *end = until.max(*end),
+            _ => ranges.push((from, until)),
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each backup is a label, the label that it builds on, and its expiry. `?` marks an unusable one.
+    fn listing(backups: &[(&str, &str, i64)]) -> BackupListing {
+        let backup = |(label, prior, expires_s): &(&str, &str, i64)| StoredBackup {
+            label: (*label).to_owned(),
+            prior: (!prior.is_empty()).then(|| (*prior).to_owned()),
+            confirmed_us: (!label.ends_with('?')).then_some(0),
+            expires_s: Some(*expires_s),
+            ..StoredBackup::default()
+        };
+        BackupListing { backups: backups.iter().map(backup).collect(), ..BackupListing::default() }
+    }
+
+    #[test]
+    fn only_what_has_expired_and_is_not_needed_is_removed() {
+        let cases: [(&[_], &[&str]); 5] = [
+            (&[("a", "", 1), ("b", "", 99)], &["a"]),
+            (&[("a", "", 1), ("b", "a", 1), ("c", "b", 99), ("d", "", 99)], &[]),
+            (&[("a", "", 99), ("b", "a", 1), ("c", "a", 99)], &["b"]),
+            (&[("a", "", 1), ("b", "", 1), ("c", "b", 1)], &["a"]),
+            (&[("a", "", 1), ("b?", "", 99)], &["b?"]),
+        ];
+        for (backups, removed) in cases {
+            let listing = listing(backups);
+            let labels = listing.removable("", 50).into_iter().map(|backup| backup.label.as_str());
+            assert_eq!(Vec::from_iter(labels), removed, "{backups:?}");
+            assert_eq!(listing.removable("another", 50), [&StoredBackup::default(); 0]);
+        }
+    }
+
+    #[test]
+    fn a_backup_builds_only_on_a_usable_one_whose_full_backup_stays() {
+        let cases: [(&[_], u32); 4] = [
+            (&[], 0),
+            (&[("a", "", 99), ("b", "a", 1)], 2),
+            (&[("a", "", 1), ("b", "a", 99)], 0),
+            (&[("a", "", 99), ("b?", "a", 99)], 0),
+        ];
+        for (backups, level) in cases {
+            assert_eq!(listing(backups).possible_level("", 2, 50), level, "{backups:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_segment_splits_the_restorable_times() {
+        let segments = BTreeMap::from([(3, 30), (4, 40), (5, 50), (7, 70), (8, 80)]);
+        let backups = [(3, 25), (4, 35), (7, 65)].map(|(segment, confirmed_s)| StoredBackup {
+            confirmed_us: Some(confirmed_s * 1_000_000),
+            wal: Some(WalCoverage::after(segment, &segments)),
+            ..StoredBackup::default()
+        });
+        assert_eq!(backups.each_ref().map(|one| one.wal.unwrap().has_gap), [true, true, false]);
+        let ranges = restorable_ranges_us(backups.iter());
+        assert_eq!(ranges, [(25_000_000, 50_000_000), (65_000_000, 80_000_000)]);
+        assert!(!backups.iter().any(|backup| backup.can_restore(60_000_000)));
+    }
+}

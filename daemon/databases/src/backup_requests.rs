@@ -1,0 +1,125 @@
+//! The requests of jobs that run pgBackRest or `pg_upgrade` on a node.
+//!
+//! A request names its remote volume. The node's daemon adds the address and the secret key.
+
+use crate::database_config::ResolvedDatabase;
+use crate::node_requests::FirstInstanceOptions;
+use serde::{Deserialize, Serialize};
+
+/// A remote volume as pgBackRest needs it. It has no `Debug`, because it holds a secret.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStore {
+    /// `file:///DIRECTORY`, `https://HOST/BUCKET` or `https://BUCKET.HOST`.
+    pub url: String,
+    pub region: Option<String>,
+    /// The server's CA certificate, in PEM.
+    pub authority: Option<String>,
+    /// The access key and the secret key. Without them, the machine's role is used.
+    pub keys: Option<(String, String)>,
+}
+
+/// An instance on the node that gets a request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LocalInstance {
+    /// The name of its directory in the volume.
+    pub directory: String,
+    pub version: u32,
+    pub port: u16,
+}
+
+impl From<&ResolvedDatabase> for LocalInstance {
+    fn from(database: &ResolvedDatabase) -> LocalInstance {
+        let config = &database.config;
+        LocalInstance {
+            directory: database.directory_name(),
+            version: config.version,
+            port: config.port,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupStoreOperation {
+    /// Changes nothing, and prints a `Result` with a `BackupListing` or the store's error. The
+    /// backups of the database `with_wal_of` get their WAL coverage.
+    List {
+        with_wal_of: Option<String>,
+    },
+    /// Creates an empty archive for the running primary.
+    CreateArchive {
+        instance: LocalInstance,
+        archive: String,
+    },
+    /// Prints the new `StoredBackup` in its last line.
+    Backup(BackupOptions),
+    /// Removes these backups. An archive goes with its last backup.
+    Remove {
+        archive: String,
+        labels: Vec<String>,
+    },
+    SetExpiry {
+        archive: String,
+        label: String,
+        expires_s: Option<i64>,
+    },
+    /// Creates a seed directory, and prints a [`RestoredSeed`] in its last line.
+    Restore(RestoreOptions),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupOptions {
+    pub instance: LocalInstance,
+    pub archive: String,
+    pub database: String,
+    pub database_id: String,
+    /// The epoch in which the instance is the primary.
+    pub epoch: u32,
+    pub bid: u64,
+    pub level: u32,
+    pub expires_s: Option<i64>,
+    /// The master's time, by which older backups expire.
+    pub now_s: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreTarget {
+    EndOfBackup,
+    /// Microseconds since 1970.
+    Time(i64),
+    EndOfArchive,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RestoreOptions {
+    pub seed: FirstInstanceOptions,
+    pub archive: String,
+    pub label: String,
+    /// The name that the SQL database has in the backup.
+    pub source: String,
+    pub target: RestoreTarget,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RestoredSeed {
+    pub timeline: u32,
+    /// The time of the last replayed commit, in RFC 3339.
+    pub last_commit: Option<String>,
+}
+
+/// An upgrade of `instance` to the version of `seed`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UpgradeOptions {
+    pub instance: LocalInstance,
+    pub seed: FirstInstanceOptions,
+}
+
+/// The result of `pg_upgrade --check`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UpgradeCheck {
+    /// The size of the data, which the upgrade copies.
+    pub needed_bytes: u64,
+    pub last_line: String,
+}

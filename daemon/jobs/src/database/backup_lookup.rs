@@ -1,0 +1,114 @@
+//! Finds backups on the remote volumes, and names them as ConfD does.
+
+use crate::backup_stores::{can_hold_backups, list_store, remote_volumes};
+use crate::data_volumes::is_online;
+use crate::{JobError, Run};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup};
+use tiebeam_databases::database_config::ResolvedDatabase;
+use tiebeam_proto::time::Time;
+
+/// The backups on one remote volume.
+pub(super) struct VolumeListing {
+    pub name: String,
+    pub id: u32,
+    pub listing: BackupListing,
+}
+
+/// A time in UTC to the second, such as `2026-11-21 02:00:00`.
+pub(super) fn format_time(seconds: i64) -> String {
+    format!("{:.19}", Time(seconds.saturating_mul(1_000_000)).to_rfc3339()).replace('T', " ")
+}
+
+/// The minute at which a backup began, such as `202611210200`.
+pub(super) fn start_digits(backup: &StoredBackup) -> String {
+    format_time(backup.started_s).chars().filter(char::is_ascii_digit).take(12).collect()
+}
+
+pub(super) fn backup_path(backup: &StoredBackup) -> String {
+    let StoredBackup { database, bid, level, .. } = backup;
+    format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", start_digits(backup))
+}
+
+pub(super) fn backup_id(volume_id: u32, backup: &StoredBackup) -> String {
+    format!("{volume_id} {} {}", backup_path(backup), backup.database)
+}
+
+/// An online node of the database.
+pub(super) fn online_node(run: &Run, database: &ResolvedDatabase) -> Result<u32, JobError> {
+    let node = database.config.listed_nodes().into_iter().find(|node| is_online(run, *node));
+    node.ok_or_else(|| JobError::Declined(format!("no node of {} is online", database.name)))
+}
+
+/// Lists one volume, and fails if its store cannot be read.
+pub(super) async fn list_volume(
+    run: &Run,
+    node: u32,
+    (name, id): (String, u32),
+    with_wal_of: Option<&str>,
+) -> Result<VolumeListing, JobError> {
+    let listing = list_store(run, node, &name, with_wal_of).await?.map_err(|why| {
+        JobError::Failed(format!("{} cannot read {name}: {why}", run.state().node_name(node)))
+    })?;
+    listing.errors.iter().for_each(|error| run.warn(format!("{name}: {error}")));
+    Ok(VolumeListing { name, id, listing })
+}
+
+/// Lists all volumes. One that cannot be read is a warning, unless it is `needed` or the only one.
+pub(super) async fn list_all_volumes(
+    run: &Run,
+    node: u32,
+    needed: Option<&str>,
+    with_wal_of: Option<&str>,
+) -> Result<Vec<VolumeListing>, JobError> {
+    let mut volumes = remote_volumes(&run.state());
+    volumes.retain(|_, volume| can_hold_backups(volume));
+    let lists = volumes
+        .iter()
+        .map(|(name, volume)| list_volume(run, node, (name.clone(), volume.id), with_wal_of));
+    let mut listings = Vec::new();
+    for (name, result) in volumes.keys().zip(join_all(lists).await) {
+        match result {
+            Err(JobError::Failed(why)) if needed != Some(name) && volumes.len() > 1 => {
+                run.warn(why)
+            }
+            result => listings.push(result?),
+        }
+    }
+    Ok(listings)
+}
+
+pub(super) fn all_backups(
+    volumes: &[VolumeListing],
+) -> impl Iterator<Item = (&VolumeListing, &StoredBackup)> {
+    volumes.iter().flat_map(|own| own.listing.backups.iter().map(move |backup| (own, backup)))
+}
+
+/// Parses the JSON in the last line of a command's output. Its warnings become the job's.
+pub(super) fn parse_command_output<T: DeserializeOwned>(
+    run: &Run,
+    output: &str,
+) -> Result<T, JobError> {
+    output
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: "))
+        .for_each(|text| run.warn(text));
+    serde_json::from_str(output.lines().last().unwrap_or_default())
+        .map_err(|error| JobError::Failed(format!("the command's result cannot be read: {error}")))
+}
+
+/// The backup with this id. Its volume's number may differ, as it does in another cluster.
+pub(super) fn find_backup<'a>(
+    volumes: &'a [VolumeListing],
+    id: &str,
+) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
+    let words = Vec::from_iter(id.split_whitespace());
+    let named =
+        all_backups(volumes).filter(|(_, backup)| words.contains(&backup_path(backup).as_str()));
+    let found =
+        named.max_by_key(|(volume, _)| words.first() == Some(&volume.id.to_string().as_str()));
+    found.ok_or_else(|| {
+        JobError::Declined(format!("there is no backup {id:.200}: db_backup_list has the ids"))
+    })
+}

@@ -1,0 +1,131 @@
+//! The parameters that the jobs on backups share: the remote volume, the level and the expiry.
+
+use super::database_lookup::{self, database_name};
+use crate::backup_stores::{can_hold_backups, find_remote_volume};
+use crate::error::check_param_range;
+use serde_json::Value;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::time::Time;
+
+pub(super) const VOLUME_NAME: Param =
+    Param::mandatory("backup_volume_name", ParamType::Line, "the remote volume")
+        .with_alternative_params(&["backup_volume_id"]);
+pub(super) const VOLUME_ID: Param =
+    Param::optional("backup_volume_id", ParamType::Int, "the remote volume's number");
+pub(super) const LEVEL: Param = Param::mandatory(
+    "level",
+    ParamType::Int,
+    "0: everything; 1: the changes since the last full backup; 2 to 9: since the last backup",
+);
+pub(super) const EXPIRE: Param = Param::optional(
+    "expire",
+    ParamType::IntOrLine,
+    "how long the backup is kept, such as 1w 3d; m is 30 days (default: for ever)",
+);
+
+/// Each unit of a duration, in seconds.
+const UNITS: [(char, i64); 5] =
+    [('m', 30 * 86_400), ('w', 7 * 86_400), ('d', 86_400), ('h', 3_600), ('s', 1)];
+/// A bare number from this one on is a time, as in ConfD's older scripts. It is in 2001.
+const UNIX_TIME_MIN_S: i64 = 1_000_000_000;
+
+/// The defaults for a job that changes a database's backups. Two of them never run together.
+pub(super) const ACT: JobDeclaration = JobDeclaration {
+    locks: |_, params| vec![backups_lock(database_name(params))],
+    since_level: feature_level::BACKUPS,
+    ..database_lookup::ACT
+};
+
+/// The defaults for a job that reads a database's backups.
+pub(super) const READ: JobDeclaration =
+    JobDeclaration { since_level: feature_level::BACKUPS, ..database_lookup::READ };
+
+pub(super) fn backups_lock(database: &str) -> JobPathLock {
+    JobPathLock::write(format!("database-backups/{database}"))
+}
+
+/// The name and the id of the remote volume that the job names.
+pub(super) fn backup_volume(state: &State, params: &Params) -> Result<(String, u32), RpcError> {
+    let (name, volume) = find_remote_volume(state, params, [VOLUME_NAME.name, VOLUME_ID.name])?;
+    if !can_hold_backups(&volume) {
+        let error = RpcError::invalid(VOLUME_NAME.name, format!("{name} has no TLS"));
+        return Err(error.hint("backups need a URL with https, or a directory"));
+    }
+    Ok((name, volume.id))
+}
+
+fn parse_duration_s(text: &str) -> Option<i64> {
+    let mut total_s = 0i64;
+    for part in text.split_inclusive(char::is_alphabetic) {
+        let unit = UNITS.iter().find(|(letter, _)| part.ends_with(*letter));
+        let count: u32 = part
+            .trim_end_matches(|c| unit.is_some_and(|(own, _)| *own == c))
+            .trim()
+            .parse()
+            .ok()?;
+        total_s =
+            total_s.checked_add(i64::from(count) * unit.map_or(1, |(_, seconds)| *seconds))?;
+    }
+    Some(total_s)
+}
+
+/// The time at which a backup expires by the parameter `field`, or `None` for never.
+pub(super) fn expiry_s(params: &Params, field: &str, now: Time) -> Result<Option<i64>, RpcError> {
+    let text = params.get(field).and_then(Value::as_str).unwrap_or_default().trim();
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let with_zone =
+        Time::parse(text).or_else(|| Time::parse(&format!("{}Z", text.replace(' ', "T"))));
+    let unix_time = text.parse().ok().filter(|seconds| *seconds >= UNIX_TIME_MIN_S);
+    let after_duration = || match parse_duration_s(text)? {
+        // A duration of zero would remove the backup at the next one, which nobody means.
+        0 => None,
+        seconds => Some(now.0 / 1_000_000 + seconds),
+    };
+    let expiry_s = with_zone.map(|time| time.0 / 1_000_000).or(unix_time).or_else(after_duration);
+    expiry_s.map(Some).ok_or_else(|| {
+        RpcError::invalid(
+            field,
+            "give a duration such as 1w 3d, or a time in UTC such as 2027-05-14 05:00:00",
+        )
+        .hint("an empty string means never")
+    })
+}
+
+pub(super) fn check_level_and_expiry(params: &Params) -> Result<(), RpcError> {
+    check_param_range(params, LEVEL.name, 0..=9)?;
+    expiry_s(params, "expire", Time(0))?;
+    expiry_s(params, "expire_time", Time(0)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_is_a_duration_or_a_time() {
+        let parse = |text: &str| {
+            let params = Params::from_iter([("expire".to_owned(), text.into())]);
+            expiry_s(&params, "expire", Time(100_000_000)).map_err(|error| error.field)
+        };
+        assert_eq!(parse(" "), Ok(None));
+        for (text, expiry_s) in [
+            ("1w 3d", 100 + 10 * 86_400),
+            ("1m2h", 100 + 30 * 86_400 + 7_200),
+            ("3600", 3_700),
+            ("1800000000", 1_800_000_000),
+            ("2027-01-15 08:00:00", 1_800_000_000),
+            ("2027-01-15T09:00:00+01:00", 1_800_000_000),
+        ] {
+            assert_eq!(parse(text), Ok(Some(expiry_s)), "{text}");
+        }
+        for text in ["1y", "w", "-1d", "0", "1.5d", "1 week", "2027-13-01 00:00:00", "9999999999w"]
+        {
+            assert_eq!(parse(text), Err(Some("expire".to_owned())), "{text}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! ConfD's jobs for backup schedules. Each is an ordinary schedule of `db_backup_start`, with the
+//! name `db:DATABASE:NAME`, which `schedule_add` cannot give.
+
+use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, backup_volume};
+use super::database_lookup::{self, DB_NAME, database_name};
+use super::db_backup_start;
+use crate::schedules::cron_pattern::{self, UTC, ZONE};
+use crate::schedules::schedule_add::write_schedule;
+use crate::schedules::schedule_config::{ScheduleConfig, all_schedules};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::schedules::SECTION;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::RpcError;
+
+const NAME: Param = Param::mandatory("backup_name", ParamType::Line, "the schedule's name");
+const NAME_CHARS_MAX: usize = 63;
+const DEFAULT_CRON: &str = "0 * * * *";
+const WEEKDAYS: [&str; 7] =
+    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+
+/// The fields of a cron pattern, in its order.
+const CRON_FIELDS: [Param; 5] = [
+    Param::optional("minute", ParamType::IntOrLine, "as in cron (at first: 0)"),
+    Param::optional("hour", ParamType::IntOrLine, "as in cron (at first: *)"),
+    Param::optional("day", ParamType::IntOrLine, "as in cron (at first: *)"),
+    Param::optional("month", ParamType::IntOrLine, "as in cron (at first: *)"),
+    Param::optional("weekday", ParamType::IntOrLine, "as in cron; 0 is Sunday (at first: *)"),
+];
+const ENABLED: Param = Param::optional("enabled", ParamType::Bool, "false pauses the schedule");
+
+const fn schedule_params(is_new: bool) -> [Param; 13] {
+    let [minute, hour, day, month, weekday] = CRON_FIELDS;
+    let volume = Param { mandatory: is_new, ..VOLUME_NAME };
+    let level = Param { mandatory: is_new, ..LEVEL };
+    [
+        DB_NAME, NAME, volume, VOLUME_ID, level, EXPIRE, minute, hour, day, month, weekday, ZONE,
+        ENABLED,
+    ]
+}
+
+const MODIFY: JobDeclaration = JobDeclaration {
+    kind: JobDeclaration::MODIFY.kind,
+    locks: |_, _| vec![JobPathLock::write(SECTION)],
+    precheck: check_schedule_params,
+    ..backup_params::READ
+};
+
+pub(crate) static ADD: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backup_add_schedule",
+        summary: "Back a database up by a schedule",
+        description: "The backups run as jobs of yours, and `schedule_list` shows them. All \
+            schedules of a database use one remote volume. Returns `{next}`, the first due time.",
+        params: &schedule_params(true),
+        examples: &[r#"{"db_name": "shop", "backup_name": "full", "backup_volume_name": "depot",
+            "level": 0, "expire": "2w", "hour": 2, "weekday": 0}"#],
+        ..MODIFY
+    },
+    run: |run| Box::pin(add_schedule(run)),
+};
+
+pub(crate) static CHANGE: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backup_modify_schedule",
+        summary: "Change a backup schedule",
+        description: "What you leave out stays. The backups then run as jobs of yours.",
+        params: &schedule_params(false),
+        examples: &[r#"{"db_name": "shop", "backup_name": "full", "hour": 3}"#],
+        ..MODIFY
+    },
+    run: |run| Box::pin(async move { write_backup_schedule(&run, Some(named_schedule(&run)?)) }),
+};
+
+pub(crate) static REMOVE: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backup_remove_schedule",
+        summary: "Remove a backup schedule",
+        description: "The backups stay, and the database goes on archiving its WAL.",
+        params: &[DB_NAME, NAME],
+        examples: &[r#"{"db_name": "shop", "backup_name": "full"}"#],
+        ..MODIFY
+    },
+    run: |run| Box::pin(remove_schedule(run)),
+};
+
+fn backup_name(params: &Params) -> &str {
+    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn schedule_name(database: &str, backup_name: &str) -> String {
+    format!("db:{database}:{backup_name}")
+}
+
+pub(super) fn schedule_path(database: &str, backup_name: &str) -> ConfigPath {
+    path(&[SECTION, &schedule_name(database, backup_name)])
+}
+
+/// A database's schedules, by their `backup_name`.
+pub(super) fn backup_schedules(state: &State, database: &str) -> BTreeMap<String, ScheduleConfig> {
+    let prefix = schedule_name(database, "");
+    let own =
+        |(name, schedule): (String, _)| Some((name.strip_prefix(&prefix)?.to_owned(), schedule));
+    all_schedules(state).into_iter().filter_map(own).collect()
+}
+
+/// A schedule with the parameters of `db_backup_add_schedule`.
+pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
+    let mut fields = schedule.shown_params();
+    fields.remove(DB_NAME.name);
+    let cron = CRON_FIELDS.iter().zip(schedule.cron.split(' '));
+    fields.extend(cron.map(|(field, value)| (field.name.to_owned(), json!(value))));
+    fields.insert(ZONE.name.to_owned(), json!(schedule.zone));
+    fields.insert(ENABLED.name.to_owned(), json!(!schedule.paused));
+    Value::Object(fields)
+}
+
+/// Replaces the fields of `cron` that the parameters give. ConfD takes whole names of weekdays.
+fn cron_with_params(cron: &str, params: &Params) -> String {
+    let field = |(param, old): (&Param, &str)| {
+        let given = params.get(param.name).and_then(Value::as_str).unwrap_or(old).to_lowercase();
+        let shorten = |text: String, day: &&str| text.replace(day, &format!("{day:.3}"));
+        WEEKDAYS.iter().fold(given.replace(", ", ","), shorten)
+    };
+    Vec::from_iter(CRON_FIELDS.iter().zip(cron.split(' ')).map(field)).join(" ")
+}
+
+fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
+    if !(1..=NAME_CHARS_MAX).contains(&backup_name(params).chars().count()) {
+        return Err(RpcError::invalid(NAME.name, format!("give 1 to {NAME_CHARS_MAX} characters")));
+    }
+    for (name, value) in
+        params.iter().filter(|(name, _)| CRON_FIELDS.iter().any(|f| f.name == *name))
+    {
+        let cron =
+            cron_with_params(DEFAULT_CRON, &Params::from_iter([(name.clone(), value.clone())]));
+        if cron.split(' ').count() != CRON_FIELDS.len()
+            || cron_pattern::check_pattern(&cron).is_err()
+        {
+            let error = RpcError::invalid(name, "this is no field of a cron pattern");
+            return Err(error.hint("give a number, a list such as 1,15, a range, */6 or *"));
+        }
+    }
+    backup_params::check_level_and_expiry(params)
+}
+
+fn named_schedule(run: &Run) -> Result<ScheduleConfig, JobError> {
+    let mut schedules = backup_schedules(&run.state(), database_name(run.params()));
+    let name = backup_name(run.params());
+    let found = schedules.remove(name);
+    let known = schedules.keys().map(String::as_str);
+    Ok(found.ok_or_else(|| RpcError::no_such(NAME.name, "backup schedule", name, known))?)
+}
+
+fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value, JobError> {
+    let state = run.state();
+    let given = run.params();
+    let database = database_lookup::find_database(&state, given)?.name;
+    run.has_config_path(&path(&["databases", &database, "id"]));
+    let mut params = old.as_ref().map(ScheduleConfig::shown_params).unwrap_or_default();
+    for name in [DB_NAME.name, LEVEL.name, EXPIRE.name] {
+        params.extend(given.get(name).map(|value| (name.to_owned(), value.clone())));
+    }
+    if given.contains_key(VOLUME_NAME.name) || given.contains_key(VOLUME_ID.name) {
+        params.insert(VOLUME_NAME.name.to_owned(), json!(backup_volume(&state, given)?.0));
+    }
+    // Each change of the volume would end the archive, and make a full backup.
+    for (other, schedule) in backup_schedules(&state, &database) {
+        let volume = schedule.shown_params().remove(VOLUME_NAME.name);
+        if other != backup_name(given) && volume.as_ref() != params.get(VOLUME_NAME.name) {
+            let why = format!("the schedule {other} uses another volume: remove it first");
+            return Err(JobError::Declined(why));
+        }
+    }
+    let cron = cron_with_params(old.as_ref().map_or(DEFAULT_CRON, |old| &old.cron), given);
+    cron_pattern::check_pattern(&cron)?;
+    let zone = run.str_param(ZONE.name).or(old.as_ref().map(|old| &*old.zone)).unwrap_or(UTC);
+    let job = db_backup_start::JOB.declaration.name;
+    let schedule = ScheduleConfig {
+        paused: !run.bool_param(ENABLED.name, old.as_ref().is_none_or(|old| !old.paused)),
+        ..ScheduleConfig::of_caller(run, (&cron, zone), job, &params)
+    };
+    let next = write_schedule(run, &schedule_name(&database, backup_name(given)), &schedule)?;
+    Ok(json!({"next": next}))
+}
+
+async fn add_schedule(run: Run) -> Result<Value, JobError> {
+    if named_schedule(&run).is_ok() {
+        let name = backup_name(run.params());
+        let why = format!("the schedule {name} exists: use db_backup_modify_schedule");
+        return Err(JobError::Declined(why));
+    }
+    write_backup_schedule(&run, None)
+}
+
+async fn remove_schedule(run: Run) -> Result<Value, JobError> {
+    named_schedule(&run)?;
+    run.remove_config(&schedule_path(database_name(run.params()), backup_name(run.params())))?;
+    Ok(Value::Null)
+}

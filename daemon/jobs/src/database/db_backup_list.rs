@@ -1,0 +1,59 @@
+//! `db_backup_list`: lists a database's backups, from the remote volumes themselves.
+
+use super::backup_lookup::{self, VolumeListing, format_time};
+use super::backup_params;
+use super::database_lookup::{self, DB_NAME};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_databases::backup_catalog::StoredBackup;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backup_list",
+        summary: "List the backups of a database",
+        description: "Reads all remote volumes, so it also finds the backups of another cluster. \
+            Returns `[{bid, dependencies, expire, expired, id, level, path, system, timestamp, ts, \
+            usable, usage, volume}]`, oldest first. Times are in UTC.",
+        params: &[
+            DB_NAME,
+            Param::optional("show_foreign", ParamType::Bool, "those of other databases too"),
+        ],
+        ..backup_params::READ
+    },
+    run: |run| Box::pin(db_backup_list(run)),
+};
+
+async fn db_backup_list(run: Run) -> Result<Value, JobError> {
+    let database = database_lookup::find_database(&run.state(), run.params())?;
+    let node = backup_lookup::online_node(&run, &database)?;
+    let own_volume = database.config.archive.as_ref().map(|archive| archive.volume.as_str());
+    let volumes = backup_lookup::list_all_volumes(&run, node, own_volume, None).await?;
+    let mut backups = Vec::from_iter(backup_lookup::all_backups(&volumes));
+    backups
+        .retain(|(_, one)| one.database == database.name || run.bool_param("show_foreign", false));
+    backups.sort_by_key(|(_, backup)| (backup.started_s, backup.bid));
+    let now_s = run.clock().now().0 / 1_000_000;
+    Ok(backups.into_iter().map(|(volume, backup)| describe_backup(volume, backup, now_s)).collect())
+}
+
+fn describe_backup(volume: &VolumeListing, backup: &StoredBackup, now_s: i64) -> Value {
+    let to_minute = |seconds: i64| format!("{:.16}", format_time(seconds));
+    let needed = volume.listing.dependencies(backup).map(|prior| prior.bid.to_string());
+    let dependencies = Vec::from_iter(needed).join(",");
+    json!({
+        "bid": backup.bid,
+        "dependencies": if dependencies.is_empty() { "-" } else { &dependencies },
+        "expire": backup.expires_s.map(to_minute).unwrap_or_default(),
+        "expired": backup.has_expired(now_s),
+        "id": backup_lookup::backup_id(volume.id, backup),
+        "level": backup.level,
+        "path": backup_lookup::backup_path(backup),
+        "system": backup.database,
+        "timestamp": to_minute(backup.started_s),
+        "ts": backup_lookup::start_digits(backup),
+        "usable": backup.confirmed_us.is_some(),
+        "usage": format!("{:.3} GiB", backup.stored_bytes as f64 / f64::from(1 << 30)),
+        "volume": volume.name,
+    })
+}

@@ -1,0 +1,193 @@
+//! `db_restore`: replaces the data of a stopped database by a backup, or by its state at a time.
+
+use super::backup_lookup::{self, VolumeListing};
+use super::database_lookup::{self, DB_NAME, TIMEOUT};
+use super::db_set;
+use super::new_data::{self, SeedNode};
+use crate::backup_stores::store_operation;
+use crate::data_volumes::VolumeRequester;
+use crate::database_handle::{DatabaseHandle, after_a_change, takes_writes};
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_databases::backup_catalog::{StoredBackup, restorable_ranges_us};
+use tiebeam_databases::backup_requests::{
+    BackupStoreOperation, RestoreOptions, RestoreTarget, RestoredSeed,
+};
+use tiebeam_databases::database_config;
+use tiebeam_databases::node_requests::{FirstInstanceOptions, VolumeOperation};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::time::Time;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_restore",
+        summary: "Restore a backup or a point in time into a stopped database",
+        description: "The backup may be of any database or cluster. The database keeps its name, \
+            nodes, parameters and the password of `admin`, and then starts. Each instance keeps \
+            its old data directory for 7 days, and a failure leaves it in use. Returns `{until}`, \
+            the time of the last commit that was restored.",
+        params: &[
+            DB_NAME,
+            Param::mandatory("backup_id", ParamType::Line, "an id from db_backup_list")
+                .with_alternative_params(&["time"]),
+            Param::optional(
+                "time",
+                ParamType::Line,
+                "a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest",
+            ),
+            Param::optional(
+                "from",
+                ParamType::Line,
+                "with `time`: the database whose backups are used (default: db_name)",
+            ),
+            Param::optional("restore_type", ParamType::Line, "ConfD's types all do the same"),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also if db_stop could not reach every instance (default: false)",
+            ),
+            TIMEOUT,
+        ],
+        examples: &[r#"{"db_name": "shop", "time": "2026-11-21T14:01:59+01:00"}"#],
+        precheck: |params| {
+            (database_lookup::ACT.precheck)(params)?;
+            restore_target(params).map(drop)
+        },
+        since_level: feature_level::BACKUPS,
+        ..new_data::DECLARATION
+    },
+    run: |run| Box::pin(db_restore(run)),
+};
+
+fn restore_target(params: &Params) -> Result<RestoreTarget, RpcError> {
+    match params.get("time").and_then(Value::as_str) {
+        None if params.contains_key("from") => {
+            Err(RpcError::invalid("from", "`backup_id` names its database: leave `from` out"))
+        }
+        None => Ok(RestoreTarget::EndOfBackup),
+        Some("latest") => Ok(RestoreTarget::EndOfArchive),
+        Some(text) => Time::parse(text).map(|time| RestoreTarget::Time(time.0)).ok_or_else(|| {
+            let why = "give a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest";
+            RpcError::invalid("time", why)
+        }),
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct RestorePlan {
+    volume: String,
+    backup: StoredBackup,
+}
+
+async fn choose_node(database: &DatabaseHandle<'_>) -> Result<SeedNode, JobError> {
+    let health = database_lookup::changeable_health(database).await?;
+    if health.database.config.running || !database.run.bool_param("force", false) {
+        database_lookup::ensure_stopped(&health, "db_restore")?;
+    }
+    SeedNode::choose(database, &health)
+}
+
+/// Gets the newest commits of a source that runs in this cluster into its archive.
+async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError> {
+    let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
+    let find_primary = async {
+        let health = DatabaseHandle::new(run, &source).health().await?;
+        Ok(health.database.active_archive().and(health.primary()).map(|(node, _)| node))
+    };
+    let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
+        return Ok(());
+    };
+    let commit = VolumeOperation::ArchiveCommit((&source).into());
+    match VolumeRequester::for_database(run, &source).run_command("commit", primary, commit).await {
+        Err(JobError::Failed(why)) => run.warn(format!("the newest commits may be missing: {why}")),
+        result => result?,
+    }
+    Ok(())
+}
+
+/// The newest backup of `source` from which the WAL reaches the target.
+fn backup_for_time<'a>(
+    volumes: &'a [VolumeListing],
+    source: &str,
+    target: RestoreTarget,
+) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
+    let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes));
+    backups.retain(|(_, backup)| backup.database == source && backup.confirmed_us.is_some());
+    backups.sort_by_key(|(_, backup)| backup.confirmed_us);
+    let found = match target {
+        RestoreTarget::Time(time_us) => backups.iter().rfind(|(_, one)| one.can_restore(time_us)),
+        _ => backups.last().filter(|(_, backup)| backup.wal.is_some_and(|wal| !wal.has_gap)),
+    };
+    if let Some(found) = found {
+        return Ok(*found);
+    }
+    if backups.is_empty() {
+        return Err(JobError::Declined(format!(
+            "no remote volume has a backup of {source}: db_backup_list show_foreign: true lists all"
+        )));
+    }
+    let ranges = restorable_ranges_us(backups.iter().map(|(_, backup)| *backup)).into_iter();
+    let ranges = ranges.map(|(from, until)| {
+        format!("from {} to {}", Time(from).to_rfc3339(), Time(until).to_rfc3339())
+    });
+    let cause = match target {
+        RestoreTarget::Time(_) => "`time` is outside the archive",
+        _ => "the newest WAL lies beyond a gap",
+    };
+    let ranges = Vec::from_iter(ranges).join(", and ");
+    Err(JobError::Declined(format!("{cause}: {source} can be restored {ranges}")))
+}
+
+async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan, JobError> {
+    let state = run.state();
+    let id = run.str_param("backup_id");
+    let own_archive = database_config::database(&state, source).and_then(|own| own.config.archive);
+    let needed = own_archive.as_ref().filter(|_| id.is_none()).map(|archive| &*archive.volume);
+    let with_wal_of = id.is_none().then_some(source);
+    let volumes = backup_lookup::list_all_volumes(run, node, needed, with_wal_of).await?;
+    let (volume, backup) = match id {
+        Some(id) => backup_lookup::find_backup(&volumes, id)?,
+        None => backup_for_time(&volumes, source, restore_target(run.params())?)?,
+    };
+    if backup.confirmed_us.is_none() {
+        return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
+    }
+    let database = database_lookup::find_database(&state, run.params())?;
+    let requester = VolumeRequester::for_database(run, &database);
+    new_data::check_nodes(&requester, &database, backup.version, backup.data_bytes).await?;
+    Ok(RestorePlan { volume: volume.name.clone(), backup: backup.clone() })
+}
+
+async fn db_restore(run: Run) -> Result<Value, JobError> {
+    let database = database_lookup::named_database(&run)?;
+    let resolved = database_lookup::find_database(&run.state(), run.params())?;
+    let target = restore_target(run.params())?;
+    let source = run.str_param("from").unwrap_or(&database.name);
+    let seed = run.memoize_across_reruns("node", choose_node(&database)).await?;
+    if target != RestoreTarget::EndOfBackup {
+        archive_newest_commits(&run, source).await?;
+    }
+    let RestorePlan { volume, backup } =
+        run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
+    let restore = BackupStoreOperation::Restore(RestoreOptions {
+        seed: FirstInstanceOptions::for_database(&resolved, run.job_id(), backup.version),
+        archive: backup.archive,
+        label: backup.label,
+        source: backup.database,
+        target,
+    });
+    let requester = VolumeRequester::for_database(&run, &resolved);
+    let restore = store_operation(&volume, restore);
+    let output = requester.run_command_for_output("restore", seed.node, restore).await?;
+    let restored: RestoredSeed = backup_lookup::parse_command_output(&run, &output)?;
+    seed.install(&database, restored.timeline, backup.version).await?;
+    let start = json!({"set": {"running": true, "stop_immediately": null}});
+    db_set::run_as_child(&database, "start", start).await.map_err(after_a_change)?;
+    let health = database.wait_until("started", takes_writes).await?;
+    database_lookup::warn_about_offline_nodes(&run, &health);
+    let end_of_backup = || backup.confirmed_us.map(|time_us| Time(time_us).to_rfc3339());
+    Ok(json!({"until": restored.last_commit.or_else(end_of_backup)}))
+}

@@ -1,0 +1,102 @@
+//! `db_configure` with `version`: upgrades a stopped database to a newer PostgreSQL.
+
+use super::database_lookup;
+use super::new_data::{self, SeedNode};
+use crate::data_volumes::VolumeRequester;
+use crate::database_handle::DatabaseHandle;
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::backup_requests::{UpgradeCheck, UpgradeOptions};
+use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::node_requests::{FirstInstanceOptions, VERSION_MIN, VolumeOperation};
+use tiebeam_databases::size_units::format_size;
+use tiebeam_proto::RpcError;
+
+/// The version to upgrade to, if the job has one.
+pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
+    let Some(text) = params.get("version").and_then(Value::as_str) else { return Ok(None) };
+    let is_beside = |name: &&String| !["db_name", "version", "timeout"].contains(&name.as_str());
+    if let Some(other) = params.keys().find(is_beside) {
+        return Err(RpcError::invalid("version", format!("change `{other}` by a call of its own")));
+    }
+    let version = text.parse().ok().filter(|version| *version >= VERSION_MIN);
+    let wrong = || RpcError::invalid("version", "give a major version of PostgreSQL, such as 17");
+    version.map(Some).ok_or_else(wrong)
+}
+
+fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> UpgradeOptions {
+    let seed = FirstInstanceOptions::for_database(database, run.job_id(), version);
+    UpgradeOptions { instance: database.into(), seed }
+}
+
+/// Makes all checks on the last primary, whose node it returns. The database may be running.
+async fn check_upgrade(
+    run: &Run,
+    health: &DatabaseHealth,
+    version: u32,
+) -> Result<(SeedNode, UpgradeCheck), JobError> {
+    let database = &health.database;
+    let state = database.failover.clone().unwrap_or_default();
+    let requester = VolumeRequester::for_database(run, database);
+    new_data::check_nodes(&requester, database, version, 0).await?;
+    let parameters = database.config.parameters.clone();
+    let check = VolumeOperation::CheckParameters { version, parameters };
+    let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;
+    if let Some((name, error)) = refused.first_key_value() {
+        let why = format!("PostgreSQL {version}: {error}; remove {name} by `params_delete`");
+        return Err(JobError::Declined(why));
+    }
+    let check = VolumeOperation::CheckUpgrade(upgrade_options(run, database, version));
+    let checked: UpgradeCheck = requester.query(state.last, check).await?;
+    new_data::check_nodes(&requester, database, version, checked.needed_bytes).await?;
+    Ok((SeedNode { epoch: state.epoch, node: state.last }, checked))
+}
+
+async fn plan_upgrade(database: &DatabaseHandle<'_>, version: u32) -> Result<SeedNode, JobError> {
+    let health = database_lookup::changeable_health(database).await?;
+    database_lookup::ensure_stopped(&health, "a new `version`")?;
+    Ok(check_upgrade(database.run, &health, version).await?.0)
+}
+
+pub(super) async fn upgrade(
+    database: &DatabaseHandle<'_>,
+    version: u32,
+) -> Result<Value, JobError> {
+    let run = database.run;
+    let resolved = database_lookup::find_database(&run.state(), run.params())?;
+    let done = json!({"pending_restart": []});
+    let old = resolved.config.version;
+    if version < old {
+        return Err(JobError::Declined(format!(
+            "{} has PostgreSQL {old}: an older version comes back only by db_restore",
+            database.name
+        )));
+    }
+    if version == old {
+        run.warn(format!("{} has PostgreSQL {version} already", database.name));
+        return Ok(done);
+    }
+    if run.is_action_dry_run() {
+        let health = database_lookup::changeable_health(database).await?;
+        let (_, checked) = check_upgrade(run, &health, version).await?;
+        return Ok(json!({
+            "from": old,
+            "to": version,
+            "check": checked.last_line,
+            "needs": format_size(checked.needed_bytes),
+        }));
+    }
+    run.acquire_lock(JobPathLock::write(directories_lock_path(&database.name))).await?;
+    let seed = run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
+    let upgrade = VolumeOperation::Upgrade(upgrade_options(run, &resolved, version));
+    VolumeRequester::for_database(run, &resolved)
+        .run_command("upgrade", seed.node, upgrade)
+        .await?;
+    seed.install(database, 1, version).await?;
+    run.warn("after db_start, run ANALYZE: an upgrade does not keep all statistics");
+    Ok(done)
+}

@@ -1,0 +1,241 @@
+//! Backs a running primary up, and removes backups from a store.
+
+use crate::backup_listing::list_backups;
+use crate::cannot;
+use crate::instance_directory::SOCKETS;
+use crate::pgbackrest::{PgBackRest, last_error, run_pgbackrest};
+use crate::programs::{PostgresPrograms, run_to_end};
+use crate::psql_session::local_psql;
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup};
+use tiebeam_databases::backup_requests::{BackupOptions, LocalInstance};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::wal_archive::WalSegment;
+
+/// The file in an instance's directory with the percentage that the running backup has copied.
+pub(crate) const PROGRESS_FILE: &str = "backup.progress";
+/// A commit that writes WAL and changes no data.
+pub(crate) const MARKER_COMMIT: &str = "SELECT pg_logical_emit_message(true, 'tiebeam', '')";
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The primary on this node.
+pub(crate) struct LocalPrimary {
+    root: PathBuf,
+    sockets: PathBuf,
+    port: u16,
+    programs: PostgresPrograms,
+}
+
+/// A commit that a standby has acknowledged, if commits wait for one.
+struct AcknowledgedCommit {
+    time_us: i64,
+    /// The name of the segment that holds it.
+    segment: String,
+}
+
+impl LocalPrimary {
+    pub(crate) fn find(
+        settings: &DatabaseNodeSettings,
+        (disk, volume): (&Path, &str),
+        instance: &LocalInstance,
+    ) -> Result<LocalPrimary, String> {
+        let root = disk.join(volume).join(&instance.directory);
+        Ok(LocalPrimary {
+            root: root.canonicalize().map_err(cannot("find", &root))?,
+            sockets: disk.join(SOCKETS),
+            port: instance.port,
+            programs: PostgresPrograms::find(settings, instance.version)?,
+        })
+    }
+
+    fn pgbackrest_command(&self, pgbackrest: &PgBackRest, verb: &str, archive: &str) -> Command {
+        let mut command = pgbackrest.archive_command(verb, archive);
+        command.arg(format!("--pg1-path={}", self.root.join("data").display()));
+        command.arg(format!("--pg1-socket-path={}", self.sockets.display()));
+        command.args([format!("--pg1-port={}", self.port), format!("--pg1-user={SUPERUSER_ROLE}")]);
+        command
+    }
+
+    /// Commits, and closes the commit's segment so that it is archived now.
+    fn commit_marker(&self) -> Result<AcknowledgedCommit, String> {
+        let statements = format!(
+            "SET synchronous_commit = on;\n{MARKER_COMMIT} \\gset\n\
+             SELECT (extract(epoch FROM now()) * 1e6)::bigint, pg_walfile_name(pg_switch_wal());\n"
+        );
+        let mut psql = local_psql(&self.programs, &self.sockets, self.port);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send(run_to_end(&mut psql, &statements)));
+        let printed = receiver.recv_timeout(COMMIT_TIMEOUT);
+        let printed = printed.map_err(|_| "no standby acknowledges a commit")??;
+        let parse = |(time_us, segment): (&str, &str)| {
+            Some(AcknowledgedCommit { time_us: time_us.parse().ok()?, segment: segment.to_owned() })
+        };
+        printed.trim().split_once('|').and_then(parse).ok_or_else(|| format!("psql: {printed}"))
+    }
+
+    fn wait_until_archived(&self, segment: &str) -> Result<(), String> {
+        let ready = self.root.join(format!("data/pg_wal/archive_status/{segment}.ready"));
+        let deadline = Instant::now() + ARCHIVE_TIMEOUT;
+        while ready.exists() {
+            if Instant::now() > deadline {
+                return Err("the newest WAL does not reach the store; db_info says why".to_owned());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn archive_commit(&self) -> Result<(), String> {
+        self.wait_until_archived(&self.commit_marker()?.segment)
+    }
+
+    pub(crate) fn create_archive(
+        &self,
+        pgbackrest: &PgBackRest,
+        archive: &str,
+    ) -> Result<(), String> {
+        list_backups(pgbackrest)?;
+        run_pgbackrest(&mut self.pgbackrest_command(pgbackrest, "stanza-create", archive)).map(drop)
+    }
+
+    /// Runs the backup, and keeps its percentage in [`PROGRESS_FILE`].
+    fn run_with_progress(&self, command: &mut Command) -> Result<(), String> {
+        let progress = self.root.join(PROGRESS_FILE);
+        let mut percent = String::new();
+        let mut notes = String::new();
+        let _ = std::fs::remove_file(&progress);
+        command.arg("--log-level-stderr=detail").stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(cannot("run", "pgbackrest".as_ref()))?;
+        let output = child.stderr.take().map(|output| BufReader::new(output).lines());
+        for line in output.into_iter().flatten().map_while(Result::ok) {
+            match copied_percent(&line) {
+                Some(newer) if newer != percent => {
+                    newer.clone_into(&mut percent);
+                    // The backup goes on if its progress cannot be shown.
+                    let _ = std::fs::write(&progress, &percent);
+                }
+                None if !line.contains("DETAIL:") => notes.extend([&line, "\n"]),
+                _ => {}
+            }
+        }
+        let status = child.wait().map_err(cannot("wait for", "pgbackrest".as_ref()))?;
+        let _ = std::fs::remove_file(&progress);
+        if status.success() {
+            return Ok(());
+        }
+        let error = last_error(&notes).unwrap_or_else(|| status.to_string());
+        // The cause of WAL that does not arrive is only in the server's log.
+        let logged = || last_error(&crate::server_log::newest_lines(&self.root.join("log")));
+        match error.contains("was not archived").then(logged).flatten() {
+            Some(cause) => Err(format!("pgBackRest: {error}: {cause}")),
+            None => Err(format!("pgBackRest: {error}")),
+        }
+    }
+
+    /// Makes a backup, and removes those that have expired.
+    pub(crate) fn back_up(
+        &self,
+        pgbackrest: &PgBackRest,
+        options: &BackupOptions,
+    ) -> Result<StoredBackup, String> {
+        let archive = &options.archive;
+        let level = list_backups(pgbackrest)?.possible_level(archive, options.level, options.now_s);
+        let kind = match level {
+            0 => "--type=full",
+            1 => "--type=diff",
+            _ => "--type=incr",
+        };
+        let mut notes = vec![
+            format!("database={}", options.database),
+            format!("database_id={}", options.database_id),
+            format!("bid={}", options.bid),
+            format!("level={level}"),
+        ];
+        notes.extend(options.expires_s.map(|time| format!("expires_s={time}")));
+        let mut command = self.pgbackrest_command(pgbackrest, "backup", archive);
+        command.args([kind, "--start-fast", "--no-expire-auto", "--no-resume"]);
+        self.run_with_progress(
+            command.args(notes.iter().map(|note| format!("--annotation={note}"))),
+        )?;
+        let commit = self.commit_marker()?;
+        if WalSegment::from_name(&commit.segment).is_none_or(|own| own.timeline != options.epoch) {
+            return Err("the database has elected a primary during the backup".to_owned());
+        }
+        let mut listing = list_backups(pgbackrest)?;
+        let is_new = |one: &&mut StoredBackup| one.archive == *archive && one.bid == options.bid;
+        let backup = listing.backups.iter_mut().find(is_new);
+        let backup = backup.ok_or("the store does not list the new backup")?;
+        annotate(
+            pgbackrest,
+            (archive, &backup.label),
+            &format!("confirmed_us={}", commit.time_us),
+        )?;
+        backup.confirmed_us = Some(commit.time_us);
+        let backup = backup.clone();
+        let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for old in listing.removable(&options.database_id, options.now_s) {
+            expired.entry(&old.archive).or_default().push(old.label.clone());
+        }
+        for (archive, labels) in expired {
+            if let Err(error) = remove_backups(pgbackrest, &listing, archive, &labels) {
+                println!("warning: expired backups were not removed: {error}");
+            }
+        }
+        Ok(backup)
+    }
+}
+
+/// The whole percent in a line such as `backup file … (16MB, 45.12%) checksum …`.
+fn copied_percent(line: &str) -> Option<&str> {
+    let (before, _) = line.rsplit_once("%)")?;
+    let (percent, _) = before.rsplit(' ').next()?.split_once('.')?;
+    percent.bytes().all(|byte| byte.is_ascii_digit()).then_some(percent)
+}
+
+/// Sets one annotation, given as `key=value`.
+pub(crate) fn annotate(
+    pgbackrest: &PgBackRest,
+    (archive, label): (&str, &str),
+    note: &str,
+) -> Result<(), String> {
+    let mut command = pgbackrest.archive_command("annotate", archive);
+    run_pgbackrest(command.args([format!("--set={label}"), format!("--annotation={note}")]))
+        .map(drop)
+}
+
+/// Removes backups with the WAL that only they need. The archive goes with its last backup.
+pub(crate) fn remove_backups(
+    pgbackrest: &PgBackRest,
+    listing: &BackupListing,
+    archive: &str,
+    labels: &[String],
+) -> Result<(), String> {
+    let in_archive = listing.backups.iter().filter(|backup| backup.archive == archive);
+    let (removed, kept): (Vec<_>, Vec<_>) = in_archive.partition(|one| labels.contains(&one.label));
+    if kept.is_empty() {
+        run_pgbackrest(&mut pgbackrest.archive_command("stop", archive))?;
+        // `--force` skips the look at a server, which this archive no longer has.
+        let mut delete = pgbackrest.archive_command("stanza-delete", archive);
+        return run_pgbackrest(delete.args(["--force", "--pg1-path=/nonexistent"])).map(drop);
+    }
+    // pgBackRest removes WAL only with a retention. This one keeps that of every full backup.
+    let is_full = |backup: &&&StoredBackup| backup.prior.is_none();
+    let mut full_count = kept.iter().chain(&removed).filter(is_full).count();
+    for backup in removed.iter().rev() {
+        full_count -= usize::from(is_full(&backup));
+        let mut expire = pgbackrest.archive_command("expire", archive);
+        expire.args([
+            format!("--set={}", backup.label),
+            format!("--repo1-retention-archive={full_count}"),
+        ]);
+        run_pgbackrest(&mut expire)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Reads the backups of a store from pgBackRest's `info`.
+//!
+//! Tiebeam's facts about a backup are pgBackRest's annotations, so any cluster can read them.
+
+use crate::pgbackrest::{PgBackRest, run_pgbackrest};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup, WalCoverage};
+use tiebeam_databases::wal_archive::WalSegment;
+
+/// The status of an archive that cannot be read.
+const STATUS_ERROR: u32 = 99;
+
+#[derive(Deserialize)]
+struct StanzaInfo {
+    name: String,
+    status: StanzaStatus,
+    #[serde(default)]
+    backup: Vec<Value>,
+    #[serde(default)]
+    db: Vec<Value>,
+    #[serde(default)]
+    repo: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+struct StanzaStatus {
+    code: u32,
+}
+
+fn parse_backup(stanza: &StanzaInfo, info: &Value) -> Option<StoredBackup> {
+    let note = |key: &str| info["annotation"][key].as_str();
+    let server = stanza.db.iter().find(|server| server["id"] == info["database"]["id"])?;
+    Some(StoredBackup {
+        archive: stanza.name.clone(),
+        label: info["label"].as_str()?.to_owned(),
+        prior: info["prior"].as_str().map(str::to_owned),
+        database: note("database")?.to_owned(),
+        database_id: note("database_id")?.to_owned(),
+        bid: note("bid")?.parse().ok()?,
+        level: note("level")?.parse().ok()?,
+        version: server["version"].as_str()?.parse().ok()?,
+        started_s: info["timestamp"]["start"].as_i64()?,
+        confirmed_us: note("confirmed_us").and_then(|time| time.parse().ok()),
+        expires_s: note("expires_s").and_then(|time| time.parse().ok()),
+        stored_bytes: info["info"]["repository"]["delta"].as_u64()?,
+        data_bytes: info["info"]["size"].as_u64()?,
+        last_segment: WalSegment::from_name(info["archive"]["stop"].as_str()?)?.number,
+        wal: None,
+    })
+}
+
+/// The first line of an archive's error, without the name of its class.
+fn stanza_error(stanza: &StanzaInfo) -> String {
+    let message = stanza.repo.first().and_then(|repo| repo["status"]["message"].as_str());
+    let first = message.unwrap_or_default().lines().next().unwrap_or_default();
+    first.split_once("] ").map_or(first, |(_, text)| text).to_owned()
+}
+
+/// Lists the store. It fails if nothing in the store can be read.
+pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, String> {
+    pgbackrest.check_directory()?;
+    let mut info = pgbackrest.command("info");
+    let printed = run_pgbackrest(info.args(["--output=json", "--io-timeout=10"]))?;
+    let stanzas: Vec<StanzaInfo> = serde_json::from_str(&printed)
+        .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
+    let mut listing = BackupListing::default();
+    for stanza in &stanzas {
+        match stanza.status.code {
+            // pgBackRest gives this name to an error of the whole store.
+            STATUS_ERROR if stanza.name == "[invalid]" => return Err(stanza_error(stanza)),
+            STATUS_ERROR => {
+                listing.errors.push(format!("{}: {}", stanza.name, stanza_error(stanza)))
+            }
+            _ => listing.archives.push(stanza.name.clone()),
+        }
+        listing.backups.extend(stanza.backup.iter().filter_map(|info| parse_backup(stanza, info)));
+    }
+    listing.backups.sort_by_key(|backup| (backup.started_s, backup.bid));
+    Ok(listing)
+}
+
+/// The time at which each segment of an archive was stored, by the segment's number.
+fn archived_segments(pgbackrest: &PgBackRest, archive: &str) -> Result<BTreeMap<u64, i64>, String> {
+    let mut list = pgbackrest.command("repo-ls");
+    list.args(["--recurse", "--output=json", "--io-timeout=10", &format!("archive/{archive}")]);
+    let files: BTreeMap<String, Value> = serde_json::from_str(&run_pgbackrest(&mut list)?)
+        .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
+    // A segment's file is its name, a dash and a checksum. The newest timeline sorts last.
+    let segment = |(path, file): (&String, &Value)| {
+        let (name, _) = path.rsplit('/').next()?.split_once('-')?;
+        Some((WalSegment::from_name(name)?.number, file["time"].as_i64()?))
+    };
+    Ok(files.iter().filter_map(segment).collect())
+}
+
+/// Adds to the backups of one database how far their WAL reaches.
+pub(crate) fn add_wal_coverage(
+    pgbackrest: &PgBackRest,
+    listing: &mut BackupListing,
+    database: &str,
+) -> Result<(), String> {
+    for archive in &listing.archives {
+        let is_wanted =
+            |one: &&mut StoredBackup| one.archive == *archive && one.database == database;
+        let backups = Vec::from_iter(listing.backups.iter_mut().filter(is_wanted));
+        if backups.is_empty() {
+            continue;
+        }
+        let segments = archived_segments(pgbackrest, archive)?;
+        for backup in backups {
+            backup.wal = Some(WalCoverage::after(backup.last_segment, &segments));
+        }
+    }
+    Ok(())
+}

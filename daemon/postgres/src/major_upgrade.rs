@@ -1,0 +1,120 @@
+//! Copies an instance's data into a newer major version of PostgreSQL, by `pg_upgrade`.
+//!
+//! The old data directory stays usable, whether or not the upgrade succeeds.
+
+use crate::control_file::ControlFile;
+use crate::create_instance::initdb;
+use crate::instance_directory::InstanceDirectory;
+use crate::programs::{PostgresPrograms, run_for_output, shell_word};
+use crate::{cannot, server_config};
+use std::fs;
+use std::path::{Path, PathBuf};
+use tiebeam_databases::backup_requests::{UpgradeCheck, UpgradeOptions};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+
+/// The port in the name of the new server's socket, which lies in a private directory.
+const NEW_SERVER_PORT: &str = "1023";
+
+pub(crate) struct MajorUpgrade<'a> {
+    options: &'a UpgradeOptions,
+    /// The instance's directory.
+    root: PathBuf,
+    old_programs: PostgresPrograms,
+    new_programs: PostgresPrograms,
+}
+
+impl<'a> MajorUpgrade<'a> {
+    pub(crate) fn new(
+        settings: &DatabaseNodeSettings,
+        volume: &Path,
+        options: &'a UpgradeOptions,
+    ) -> Result<MajorUpgrade<'a>, String> {
+        Ok(MajorUpgrade {
+            options,
+            root: volume.join(&options.instance.directory),
+            old_programs: PostgresPrograms::find(settings, options.instance.version)?,
+            new_programs: PostgresPrograms::find(settings, options.seed.version)?,
+        })
+    }
+
+    /// Checks the data of a primary, which may be running.
+    pub(crate) fn check(&self) -> Result<UpgradeCheck, String> {
+        let scratch = tempfile::tempdir_in(&self.root).map_err(cannot("write to", &self.root))?;
+        let last_line = self.run_pg_upgrade(&scratch.path().join("data"), &["--check"])?;
+        Ok(UpgradeCheck { needed_bytes: tree_bytes(&self.root.join("data/base")), last_line })
+    }
+
+    pub(crate) fn upgrade(&self, directory: &InstanceDirectory) -> Result<(), String> {
+        if ControlFile::read(&directory.data, &self.old_programs)?.state() != "shut down" {
+            return Err("the primary was not shut down cleanly: run db_start, then db_stop".into());
+        }
+        let job = &self.options.seed.job;
+        directory.build_seed(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
+    }
+
+    /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
+    fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
+        initdb(&self.new_programs, new)?;
+        // Only this user can enter the directory, so its sockets need no password.
+        let private = tempfile::tempdir().map_err(cannot("write to", &std::env::temp_dir()))?;
+        let config = self.write_server_config(private.path())?;
+        let server_options = format!("-c config_file={}", shell_word(&config));
+        let mut command = self.new_programs.command("pg_upgrade");
+        command.current_dir(private.path()).arg("--socketdir").arg(private.path());
+        command.arg("--old-bindir").arg(self.old_programs.directory());
+        command.arg("--new-bindir").arg(self.new_programs.directory());
+        command.arg("--old-datadir").arg(self.root.join("data")).arg("--new-datadir").arg(new);
+        command.args(["--old-options", &server_options, "--new-options", &server_options]);
+        command.args(["--old-port", &self.options.instance.port.to_string()]);
+        command.args(["--new-port", NEW_SERVER_PORT, "--username", SUPERUSER_ROLE]);
+        let output = run_for_output(command.args(mode), "")?;
+        let printed = String::from_utf8_lossy(&output.stdout);
+        if output.status.success() {
+            return Ok(printed
+                .trim()
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_matches('*')
+                .to_owned());
+        }
+        Err(describe_failure(&printed, new))
+    }
+
+    fn write_server_config(&self, private: &Path) -> Result<PathBuf, String> {
+        let rules = private.join("pg_hba.conf");
+        let rule = format!("local all {SUPERUSER_ROLE} trust\n");
+        fs::write(&rules, rule).map_err(cannot("write", &rules))?;
+        let rules = rules.to_string_lossy();
+        let chosen = self.options.seed.parameters.iter();
+        let chosen = chosen.map(|(name, value)| (name.as_str(), value.as_str()));
+        let own = [("hba_file", &*rules), ("ident_file", "/dev/null"), ("statement_timeout", "0")];
+        let config = private.join("postgresql.conf");
+        fs::write(&config, server_config::render_parameters(chosen.chain(own)))
+            .map_err(cannot("write", &config))?;
+        Ok(config)
+    }
+}
+
+/// `pg_upgrade`'s explanation, followed by the objects that it has listed in files.
+fn describe_failure(printed: &str, new: &Path) -> String {
+    let last_passed = printed.rfind(" ok\n").map_or(0, |at| at + 4);
+    let words = printed.get(last_passed..).unwrap_or_default().split_whitespace();
+    let words =
+        words.map(|word| match word.ends_with(".txt") && Path::new(word).starts_with(new) {
+            true => fs::read_to_string(word).unwrap_or_default(),
+            false => word.to_owned(),
+        });
+    let text = Vec::from_iter(words).join(" ");
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    format!("pg_upgrade: {text:.1500}")
+}
+
+fn tree_bytes(path: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => tree_bytes(&entry.path()),
+        other => other.map_or(0, |metadata| metadata.len()),
+    };
+    fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
+}

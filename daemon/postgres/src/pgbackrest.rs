@@ -1,0 +1,155 @@
+//! Configures and runs pgBackRest for one store.
+//!
+//! Options go into the environment or a private file, and never into arguments, because they
+//! include the store's secret key.
+
+use crate::cannot;
+use crate::programs::{clean_command, find_pgbackrest, run_for_output};
+use crate::psql_session::SESSION_OPTIONS;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+
+/// The directory in a remote volume that holds all archives.
+const REPOSITORY: &str = "tiebeam-backups";
+/// The file in the private directory that holds the store's CA certificate.
+pub(crate) const CA_FILE: &str = "store-ca.pem";
+const ERROR_CHARS_MAX: usize = 400;
+
+/// pgBackRest's options by name.
+pub(crate) type PgBackRestOptions = Vec<(&'static str, String)>;
+
+/// The options for a store. `private` is a directory for locks and [`CA_FILE`].
+pub(crate) fn store_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
+    let fixed = [
+        ("compress-type", "zst"),
+        ("io-timeout", "30"),
+        ("log-level-console", "off"),
+        ("log-level-file", "off"),
+        ("log-level-stderr", "warn"),
+        ("log-timestamp", "n"),
+        // Without bundles, each of a database's thousands of small files is a request.
+        ("repo1-bundle", "y"),
+    ];
+    let mut options = Vec::from_iter(fixed.map(|(name, value)| (name, value.to_owned())));
+    options.push(("lock-path", private.join("locks").display().to_string()));
+    match store.url.strip_prefix("file://") {
+        Some(directory) => {
+            options
+                .push(("repo1-path", Path::new(directory).join(REPOSITORY).display().to_string()));
+        }
+        None => options.extend(s3_options(store, private)),
+    }
+    options
+}
+
+fn s3_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
+    let address = store.url.trim_start_matches("https://").trim_end_matches('/');
+    let (style, endpoint, bucket) = match address.split_once('/') {
+        Some((endpoint, bucket)) => ("path", endpoint, bucket),
+        None => {
+            let (bucket, endpoint) = address.split_once('.').unwrap_or_default();
+            ("host", endpoint, bucket)
+        }
+    };
+    let mut options = vec![
+        ("repo1-type", "s3".to_owned()),
+        ("repo1-path", format!("/{REPOSITORY}")),
+        ("repo1-s3-uri-style", style.to_owned()),
+        ("repo1-s3-endpoint", endpoint.to_owned()),
+        ("repo1-s3-bucket", bucket.to_owned()),
+        ("repo1-s3-region", store.region.as_deref().unwrap_or("us-east-1").to_owned()),
+    ];
+    match store.keys.clone() {
+        Some((key, secret)) => {
+            options.extend([("repo1-s3-key", key), ("repo1-s3-key-secret", secret)])
+        }
+        None => options.push(("repo1-s3-key-type", "auto".to_owned())),
+    }
+    if store.authority.is_some() {
+        options.push(("repo1-storage-ca-file", private.join(CA_FILE).display().to_string()));
+    }
+    options
+}
+
+/// The last error in pgBackRest's output, as one line. Hints and a request's headers are left out.
+pub(crate) fn last_error(output: &str) -> Option<String> {
+    // Some commands end with a count of their errors, which follows the errors themselves.
+    let has_cause = |error: &&str| !error.contains("check the log file for details");
+    let errors = Vec::from_iter(output.split("ERROR: [").skip(1));
+    let error = errors.iter().copied().rfind(has_cause).or(errors.last().copied())?;
+    let (_, error) = error.split_once("]: ")?;
+    let mut lines = error.lines();
+    let first = lines.next()?;
+    let continued = lines.take_while(|line| line.starts_with(' ')).map(str::trim);
+    let mut details = continued.take_while(|line| !line.starts_with(['*', '[']));
+    let detail = details.find(|line| !line.starts_with("HINT")).unwrap_or_default();
+    let code = error.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+    let detail = code.map_or(detail, |(code, _)| code);
+    Some(format!("{first} {detail}").trim().chars().take(ERROR_CHARS_MAX).collect())
+}
+
+/// pgBackRest with the options for one store.
+pub(crate) struct PgBackRest {
+    pub program: PathBuf,
+    options: PgBackRestOptions,
+    /// The directory of a `file` volume.
+    directory: Option<PathBuf>,
+    _private: tempfile::TempDir,
+}
+
+impl PgBackRest {
+    pub(crate) fn new(
+        settings: &DatabaseNodeSettings,
+        store: &BackupStore,
+    ) -> Result<PgBackRest, String> {
+        let program = find_pgbackrest(settings)?;
+        let private = tempfile::tempdir().map_err(cannot("write to", &std::env::temp_dir()))?;
+        if let Some(authority) = &store.authority {
+            let path = private.path().join(CA_FILE);
+            std::fs::write(&path, authority).map_err(cannot("write", &path))?;
+        }
+        let mut options = store_options(store, private.path());
+        let processes = std::thread::available_parallelism().map_or(1, usize::from).min(4);
+        options.push(("process-max", processes.to_string()));
+        let directory = store.url.strip_prefix("file://").map(PathBuf::from);
+        Ok(PgBackRest { program, options, directory, _private: private })
+    }
+
+    /// Fails for a directory that is missing, which pgBackRest would take for an empty store.
+    pub(crate) fn check_directory(&self) -> Result<(), String> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        std::fs::read_dir(directory).map(drop).map_err(cannot("read", directory))
+    }
+
+    /// Gives the options to a program that is pgBackRest, or that starts it.
+    pub(crate) fn configure(&self, command: &mut Command) {
+        for (name, value) in &self.options {
+            command.env(format!("PGBACKREST_{}", name.to_uppercase().replace('-', "_")), value);
+        }
+    }
+
+    pub(crate) fn command(&self, verb: &str) -> Command {
+        let mut command = clean_command(&self.program);
+        self.configure(&mut command);
+        command.env("PGOPTIONS", SESSION_OPTIONS).args([verb, "--no-config"]);
+        command
+    }
+
+    pub(crate) fn archive_command(&self, verb: &str, archive: &str) -> Command {
+        let mut command = self.command(verb);
+        command.arg(format!("--stanza={archive}"));
+        command
+    }
+}
+
+/// Runs pgBackRest, and returns its output or its error.
+pub(crate) fn run_pgbackrest(command: &mut Command) -> Result<String, String> {
+    let output = run_for_output(command, "")?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let error = last_error(&String::from_utf8_lossy(&output.stderr));
+    Err(format!("pgBackRest: {}", error.unwrap_or_else(|| output.status.to_string())))
+}

@@ -1,0 +1,155 @@
+//! Lets an instance's PostgreSQL archive its WAL by pgBackRest, across failovers.
+//!
+//! Only a writable primary archives. A standby marks all WAL that it receives as archived, so the
+//! winner of an election archives its files again. pgBackRest accepts the duplicates.
+
+use crate::instance_directory::InstanceDirectory;
+use crate::pgbackrest::{CA_FILE, store_options};
+use crate::programs::{find_pgbackrest, shell_word};
+use crate::server_config::replace_if_different;
+use crate::{cannot, pgbackrest, server_log};
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tiebeam_core::database_failover::WalPosition;
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::wal_archive::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
+
+const CONFIG_FILE: &str = "pgbackrest.conf";
+const STATUS_DIRECTORY: &str = "pg_wal/archive_status";
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The archiver counts as failing when its oldest file has waited this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What PostgreSQL does with a finished WAL segment.
+#[derive(Clone, PartialEq)]
+pub(crate) enum WalArchiveMode {
+    /// There is no archive.
+    Discard,
+    /// The segment is kept, because this instance may not write to the archive now.
+    Keep,
+    Send(String, BackupStore),
+}
+
+impl WalArchiveMode {
+    pub(crate) fn for_input(input: &PostgresAgentInput) -> WalArchiveMode {
+        let state = &input.spec.failover;
+        match input.archive.clone() {
+            None => WalArchiveMode::Discard,
+            Some((name, store)) if state.writable && state.primary == Some(input.spec.node) => {
+                WalArchiveMode::Send(name, store)
+            }
+            Some(_) => WalArchiveMode::Keep,
+        }
+    }
+
+    /// Writes pgBackRest's files, and returns PostgreSQL's `archive_command`.
+    pub(crate) fn prepare(
+        &self,
+        directory: &InstanceDirectory,
+        input: &PostgresAgentInput,
+    ) -> Result<String, String> {
+        let config = directory.root.join(CONFIG_FILE);
+        let WalArchiveMode::Send(archive, store) = self else {
+            let _ = fs::remove_file(config);
+            return Ok(if *self == WalArchiveMode::Discard { "true" } else { "" }.to_owned());
+        };
+        if let Some(authority) = &store.authority {
+            replace_if_different(&directory.root.join(CA_FILE), authority)?;
+        }
+        let options = store_options(store, &directory.root);
+        let lines =
+            String::from_iter(options.iter().map(|(name, value)| format!("{name}={value}\n")));
+        let data = directory.data.display();
+        replace_if_different(&config, &format!("[global]\n{lines}[{archive}]\npg1-path={data}\n"))?;
+        // Without the program the command fails, and the status shows that.
+        let program = find_pgbackrest(&input.settings).unwrap_or_else(|_| "pgbackrest".into());
+        let command =
+            format!("{} --config={} --stanza={archive}", shell_word(&program), shell_word(&config));
+        Ok(format!("{} archive-push %p", command.replace('%', "%%")))
+    }
+}
+
+/// The position at which each timeline of the winner's history ends, including its own.
+fn timeline_ends(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
+    let history = fs::read_to_string(data.join(format!("pg_wal/{:08X}.history", fork.timeline)));
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let timeline = fields.next()?.parse().ok()?;
+        let (high, low) = fields.next()?.split_once('/')?;
+        let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
+        Some(WalPosition { timeline, lsn })
+    };
+    history.unwrap_or_default().lines().filter_map(parse).chain([fork]).collect()
+}
+
+/// Makes the winner of an election archive what its former primaries may have left unarchived.
+///
+/// A segment in which its timeline ends is left out, because it is incomplete and may differ from
+/// the one in the archive. Empty history files are included, because a restore stops looking for
+/// timelines at the first missing number.
+pub(crate) fn mark_unarchived(data: &Path, fork: WalPosition) -> Result<(), String> {
+    let ends = timeline_ends(data, fork);
+    let is_complete = |segment: WalSegment| {
+        let is_before = |end: &WalPosition| segment.number < end.lsn / SEGMENT_BYTES;
+        ends.iter().filter(|end| end.timeline == segment.timeline).any(is_before)
+    };
+    let status = data.join(STATUS_DIRECTORY);
+    for entry in fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let done = status.join(format!("{name}.done"));
+        let is_received = || WalSegment::from_name(&name).is_some_and(is_complete) && done.exists();
+        if name.ends_with(".history") || is_received() {
+            let ready = status.join(format!("{name}.ready"));
+            fs::File::create(&ready).map_err(cannot("create", &ready))?;
+            let _ = fs::remove_file(done);
+        }
+    }
+    tiebeamd_store::durable_file::sync_folder(&status).map_err(cannot("sync", &status))
+}
+
+/// Watches the files that wait for the archiver.
+#[derive(Default)]
+pub(crate) struct WalArchiverMonitor {
+    scanned: Option<(Instant, WalArchiverStatus)>,
+    /// The file that the archiver takes next, and since when.
+    next_file: Option<(String, Instant)>,
+}
+
+impl WalArchiverMonitor {
+    pub(crate) fn status(
+        &mut self,
+        directory: &InstanceDirectory,
+        epoch: u32,
+    ) -> WalArchiverStatus {
+        if let Some((_, status)) =
+            self.scanned.as_ref().filter(|(at, _)| at.elapsed() < SCAN_INTERVAL)
+        {
+            return status.clone();
+        }
+        let entries = fs::read_dir(directory.data.join(STATUS_DIRECTORY)).into_iter().flatten();
+        let name = |entry: fs::DirEntry| {
+            Some(entry.file_name().to_str()?.strip_suffix(".ready")?.to_owned())
+        };
+        let waiting = Vec::from_iter(entries.flatten().filter_map(name));
+        // PostgreSQL archives history files first.
+        let next = waiting.iter().min_by_key(|name| (!name.ends_with(".history"), *name));
+        if self.next_file.as_ref().map(|(name, _)| name) != next {
+            self.next_file = next.map(|name| (name.clone(), Instant::now()));
+        }
+        let is_stalled =
+            self.next_file.as_ref().is_some_and(|(_, at)| at.elapsed() > STALL_TIMEOUT);
+        let segments = || waiting.iter().filter_map(|name| WalSegment::from_name(name));
+        let status = WalArchiverStatus {
+            waiting_segments: segments().count() as u64,
+            own_waiting_segments: segments().filter(|one| one.timeline == epoch).count() as u64,
+            error: is_stalled.then(|| {
+                let logged = pgbackrest::last_error(&server_log::newest_lines(&directory.logs));
+                logged.unwrap_or_else(|| "the store does not answer".to_owned())
+            }),
+        };
+        self.scanned = Some((Instant::now(), status.clone()));
+        status
+    }
+}

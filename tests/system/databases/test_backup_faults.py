@@ -1,0 +1,96 @@
+"""A store that is damaged, full or hanging. The database goes on."""
+
+import os
+import re
+import subprocess
+
+import pytest
+
+from lab.cluster import lacking, need, wait_for
+from lab.databases import Writers
+
+
+def failure(result):
+    assert result.name == "FAILED", result
+    print(result.description)
+    return result.description
+
+
+@pytest.mark.parametrize("kind", ["backup", "archive"])
+def test_a_damaged_file_fails_the_restore_and_leaves_the_old_data(make_site, kind):
+    site = make_site(1)
+    store = site.add_directory_store()
+    shop = site.create(redundancy=1)
+    shop.insert(1, 100)
+    shop.back_up()
+    shop.insert(101, 200)
+    shop.exec("db_stop").check()
+    pattern = {"backup": "backup/*/*F/bundle/1", "archive": "archive/*/*/*/*.zst"}[kind]
+    damaged = max((store / "tiebeam-backups").glob(pattern))
+    content = bytearray(damaged.read_bytes())
+    middle = len(content) // 2
+    content[middle : middle + 64] = bytes(byte ^ 0xFF for byte in content[middle : middle + 64])
+    damaged.write_bytes(content)
+    error = failure(shop.exec("db_restore", time="latest"))
+    assert re.search("checksum|is damaged in the store|zst", error)
+    shop.exec("db_start").check()
+    assert shop.numbers() == set(range(1, 201))
+
+
+def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_site):
+    if os.geteuid():
+        lacking("root, who may mount a file system")
+
+    def mount(site, stack):
+        folder = site.disks / "depot"
+        folder.mkdir()
+        subprocess.run([need("mount"), "-t", "tmpfs", "-o", "size=64M", "none", folder], check=True)
+        stack.callback(subprocess.run, [need("umount"), "--lazy", folder], check=True)
+
+    site = make_site(prepare=mount)
+    filler = site.add_directory_store() / "filler"
+    shop = site.create(params="-wal_keep_size=64MB")
+    shop.wait_complete()
+    shop.back_up()
+    with Writers(shop) as writers:
+        with pytest.raises(OSError, match="No space"):
+            filler.write_bytes(bytes(64 << 20))
+        backup = shop.exec("db_backup_start", backup_volume_name="depot", level=0)
+        assert "No space left on device" in failure(backup)
+        shop.write_wal(17)
+        info = shop.wait("a problem", lambda info: "wait for depot" in info["info"])
+        assert "No space left on device" in info["info"]
+        print(info["info"])
+        shop.write_wal(80)
+        info = shop.wait("a gap", lambda info: "the WAL archive has a gap" in info["info"])
+        print(info["info"])
+        status = shop.folder(shop.primary()) / "data/pg_wal/archive_status"
+        wait_for("the primary drops the waiting WAL", lambda: not list(status.glob("*.ready")))
+        filler.unlink()
+        writers.wait_for_commit()
+        shop.back_up(level=1)
+        assert "WAL archive" not in shop.info()["info"]
+    assert not writers.lost()
+    print(f"{len(writers.acknowledged)} commits meanwhile, none lost")
+
+
+def test_a_hanging_store_fails_the_backup_and_can_be_aborted(make_site, bucket):
+    site = make_site(1)
+    site.cluster.output("remote_volume_add", bucket.volume("depot"))
+    shop = site.create(redundancy=1)
+    shop.back_up()
+    params = {"db_name": "shop", "backup_volume_name": "depot", "level": 0}
+    with Writers(shop) as writers:
+        with bucket.hanging():
+            job = site.cluster.start("db_backup_start", params)
+            wait_for("a backup", lambda: shop.exec("db_backup_progress").output["Type"] == "Backup")
+            shop.exec("db_backup_abort").check()
+            assert site.cluster.result(job).name == "CANCELLED"
+            shop.write_wal(17)
+            assert "timeout" in failure(site.cluster.exec("db_backup_start", params))
+            print(shop.wait("a problem", lambda info: "wait for depot" in info["info"])["info"])
+            writers.wait_for_commit()
+        shop.wait("the WAL is archived", lambda info: "depot" not in info["info"])
+    assert not writers.lost()
+    print(f"{len(writers.acknowledged)} commits meanwhile, none lost")
+    assert "no backup of shop is running" in shop.refusal("db_backup_abort")

@@ -1,0 +1,122 @@
+"""A backup and a restore of 1 GB, beside pgBackRest by hand on the same data and disk.
+
+    tests/system/run databases/test_backup_speed.py -m long -n 0 -s
+
+Both sides use zstd, bundles and one process for each core. A restore ends when PostgreSQL takes
+writes.
+"""
+
+import os
+import shutil
+import statistics
+import subprocess
+import time
+
+import pytest
+
+from lab.cluster import lacking, wait_for
+from lab.databases import postgres_programs
+
+ROUNDS = 5
+FILL = """create table filler as
+    select n, md5(n::text) || repeat(md5((-n)::text), 14) as text
+    from generate_series(1, 2000000) n"""
+
+
+def as_postgres(*argv):
+    options = {"user": "postgres", "group": "postgres", "cwd": "/", "capture_output": True}
+    ended = subprocess.run(list(map(str, argv)), text=True, timeout=600, check=False, **options)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout.strip()
+
+
+def seconds(action):
+    began = time.monotonic()
+    action()
+    return time.monotonic() - began
+
+
+class ByHand:
+    """A plain PostgreSQL with pgBackRest's documented set-up."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.data = folder / "data"
+        folder.mkdir()
+        shutil.chown(folder, "postgres")
+        (folder / "conf").write_text(
+            f"[global]\nrepo1-path={folder}/repo\nrepo1-bundle=y\ncompress-type=zst\n"
+            f"process-max={min(4, os.cpu_count())}\nstart-fast=y\nlog-level-file=off\n"
+            f"lock-path={folder}/locks\nspool-path={folder}/spool\n"
+            f"[hand]\npg1-path={self.data}\npg1-socket-path={folder}\n"
+        )
+        as_postgres(postgres_programs() / "initdb", "--data-checksums", self.data)
+        with (self.data / "postgresql.conf").open("a") as config:
+            config.write(f"listen_addresses=''\nunix_socket_directories='{folder}'\n")
+        self.pg_ctl("start")
+        self.sql(FILL)
+        push = f"pgbackrest --config={folder}/conf --stanza=hand archive-push %p"
+        self.sql("alter system set archive_mode = on")
+        self.sql(f"alter system set archive_command = '{push}'")
+        self.pgbackrest("stanza-create")
+        self.pg_ctl("restart")
+
+    def pg_ctl(self, verb):
+        as_postgres(
+            postgres_programs() / "pg_ctl", "-D", self.data, "-l", self.folder / "log", verb
+        )
+
+    def sql(self, statement):
+        return as_postgres(postgres_programs() / "psql", "-h", self.folder, "-Atc", statement)
+
+    def pgbackrest(self, *argv):
+        as_postgres("pgbackrest", f"--config={self.folder}/conf", "--stanza=hand", *argv)
+
+    def restore(self):
+        self.pgbackrest("restore", "--type=immediate", "--target-action=promote")
+        self.pg_ctl("start")
+        wait_for("writes", lambda: self.sql("select pg_is_in_recovery()") == "f", pause=0.01)
+
+    def time_round(self):
+        backup = seconds(lambda: self.pgbackrest("backup", "--type=full"))
+        self.pg_ctl("stop")
+        shutil.rmtree(self.data)
+        return backup, seconds(self.restore)
+
+
+def time_round(shop, node):
+    # The first backup after a restore also begins a new archive.
+    first = seconds(shop.back_up)
+    backup = seconds(shop.back_up)
+    newest = shop.backups()[-1]["id"]
+    shop.exec("db_stop").check()
+    restore = seconds(lambda: shop.exec("db_restore", backup_id=newest).check())
+    for old in shop.folder(node).glob("obsolete-*"):
+        shutil.rmtree(old)
+    return backup, restore, first
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_backup_and_restore_beside_pgbackrest_by_hand(make_site):
+    if os.geteuid():
+        lacking("root, who may run PostgreSQL as its user")
+    site = make_site(1)
+    site.add_directory_store()
+    shop = site.create(redundancy=1)
+    shop.sql(FILL)
+    hand = ByHand(site.disks / "hand")
+    size = int(shop.sql("select pg_database_size('shop')")[0][0])
+    rounds = [(*time_round(shop, site.nodes[0]), *hand.time_round()) for _ in range(ROUNDS)]
+    backup, restore, first, hand_backup, hand_restore = map(
+        statistics.median, zip(*rounds, strict=True)
+    )
+    assert shop.sql("select count(*) from filler") == [(2_000_000,)]
+    assert hand.sql("select count(*) from filler") == "2000000"
+    print(f"\n{size / 1e9:.2f} GB, medians of {ROUNDS} rounds")
+    for name, own, other in [
+        ("backup", backup, hand_backup),
+        ("first backup", first, hand_backup),
+        ("restore", restore, hand_restore),
+    ]:
+        print(f"{name}: {own:.2f} s, by hand {other:.2f} s, ratio {own / other:.2f}")

@@ -1,0 +1,98 @@
+"""Restores from a real S3 server, by pgBackRest."""
+
+import time
+from datetime import UTC, datetime, timedelta
+
+from lab.databases import Writers
+from lab.s3 import SECRET_KEY
+
+
+def next_whole_second():
+    """Waits for a second that no earlier commit shares, and for its end."""
+    second = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
+    time.sleep((second - datetime.now(UTC)).total_seconds() + 0.01)
+    return second.isoformat()
+
+
+def test_a_dropped_table_comes_back_to_the_second_across_a_failover(make_site, bucket):
+    site = make_site()
+    site.cluster.output("remote_volume_add", bucket.volume("depot"))
+    shop = site.create()
+    old, *_ = shop.wait_complete()
+    shop.insert(1, 1000)
+    shop.back_up()
+    with bucket.hanging():
+        shop.insert(1001, 2000)
+        shop.write_wal(34)
+        shop.insert(2001, 3000)
+        status = shop.folder(old) / "data/pg_wal/archive_status"
+        unarchived = sorted(file.stem for file in status.glob("*.ready"))
+        assert len(unarchived) >= 2
+        site.kill_node(old)
+        new = shop.primary(other_than=old)
+    shop.insert(3001, 4000)
+    wanted = next_whole_second()
+    shop.insert(4001, 5000)
+    shop.sql("drop table numbers")
+    site.start_nodes(old)
+    shop.wait_complete()
+
+    copy = site.create("copy")
+    copy.exec("db_stop").check()
+    restored = copy.exec("db_restore", time=wanted, **{"from": "shop"}).check().output
+    assert copy.numbers() == set(range(1, 4001))
+    assert restored["until"] < wanted
+    print(f"{old.name} died with {len(unarchived)} unarchived segments; {new.name} took over")
+    print(f"restored to {wanted}: {len(copy.numbers())} rows; until {restored['until']}")
+
+    shop.exec("db_stop").check()
+    refusal = shop.refusal("db_restore", time="2020-01-01T00:00:00Z")
+    assert "`time` is outside the archive: shop can be restored from 20" in refusal
+    shop.exec("db_restore", time=wanted).check()
+    for node in shop.wait_complete():
+        assert shop.numbers(node) == set(range(1, 4001))
+    assert "the WAL archive ended when the data was replaced" in site.problems()
+    shop.back_up(level=1)
+    assert [backup["level"] for backup in shop.backups()] == [0, 0]
+    assert "WAL archive" not in shop.info()["info"]
+    history = site.cluster.cli("what-happened", "--json").stdout
+    assert SECRET_KEY not in history + "".join(node.log() for node in site.nodes)
+
+
+def test_a_new_cluster_restores_with_only_the_store(make_site, bucket):
+    lost = make_site(1)
+    lost.cluster.output("remote_volume_add", bucket.volume("depot"))
+    shop = lost.create(redundancy=1)
+    shop.insert(1, 100)
+    shop.back_up()
+    shop.insert(101, 200)
+    second = shop.back_up(level=1)
+    shop.insert(201, 300)
+    shop.exec("db_stop").check()
+    lost.kill_node(*lost.nodes)
+
+    site = make_site()
+    site.cluster.output("remote_volume_add", bucket.volume("found"))
+    store = site.create("store")
+    assert store.backups() == []
+    found = store.backups(show_foreign=True)
+    assert [(one["system"], one["level"], one["usable"]) for one in found] == [
+        ("shop", 0, True),
+        ("shop", 1, True),
+    ]
+    assert "db_stop" in store.refusal("db_restore", backup_id=second)
+    store.exec("db_stop").check()
+    store.exec("db_restore", backup_id=second, restore_type="blocking").check()
+    assert store.numbers() == set(range(1, 201))
+    print(f"by id {second}: {len(store.numbers())} rows")
+    store.exec("db_stop").check()
+    store.exec("db_restore", time="latest", **{"from": "shop"}).check()
+    assert store.numbers() == set(range(1, 301))
+    print(f"latest: {len(store.numbers())} rows")
+    store.wait_complete()
+    with Writers(store) as writers:
+        old = store.primary()
+        site.kill_node(old)
+        writers.wait_for_commit()
+        site.start_nodes(old)
+    assert not writers.lost()
