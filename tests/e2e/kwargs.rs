@@ -197,7 +197,7 @@ fn unimplemented_features_are_rejected_by_name() {
         let about = node.call(&node.admin(), "job_desc", json!([job])).expect("a pair");
         assert!(about[0] == false && about.to_string().contains(job), "{about}");
     }
-    let body = json!({"jsonrpc": "2.0", "id": 1, "method": "schedule_add", "params": {}});
+    let body = json!({"jsonrpc": "2.0", "id": 1, "method": "token_issue", "params": {}});
     let admin = node.admin();
     let reply = node.connect().request("POST", "/rest", &admin, &[], body.to_string().as_bytes());
     let reply = reply.expect("an answer");

@@ -144,7 +144,7 @@ pub fn restorable_ranges_us<'a>(
 mod tests {
     use super::*;
 
-    /// Each backup is a label, the label that it builds on, and its expiry. `?` marks an unusable one.
+    /// A backup is a label, the label that it builds on, and its expiry. `?` marks it as unusable.
     fn listing(backups: &[(&str, &str, i64)]) -> BackupListing {
         let backup = |(label, prior, expires_s): &(&str, &str, i64)| StoredBackup {
             label: (*label).to_owned(),
@@ -169,7 +169,7 @@ mod tests {
             let listing = listing(backups);
             let labels = listing.removable("", 50).into_iter().map(|backup| backup.label.as_str());
             assert_eq!(Vec::from_iter(labels), removed, "{backups:?}");
-            assert_eq!(listing.removable("another", 50), [&StoredBackup::default(); 0]);
+            assert!(listing.removable("another", 50).is_empty());
         }
     }
 

@@ -122,4 +122,6 @@ pub struct UpgradeCheck {
     /// The size of the data, which the upgrade copies.
     pub needed_bytes: u64,
     pub last_line: String,
+    /// Whether the data has the new version already, because an upgrade was interrupted at its end.
+    pub is_upgraded: bool,
 }

@@ -112,6 +112,8 @@ pub struct ResolvedDatabase {
     pub volume: DataVolumeConfig,
     /// `None` until `db_create` has created the first data directory.
     pub failover: Option<DatabaseFailoverState>,
+    /// Whether the remote volume of `config.archive` no longer exists.
+    pub lacks_archive_volume: bool,
 }
 
 fn section_names(state: &State, section: &str) -> Vec<String> {
@@ -132,7 +134,10 @@ pub fn volumes(state: &State) -> BTreeMap<String, DataVolumeConfig> {
 
 pub fn database(state: &State, name: &str) -> Option<ResolvedDatabase> {
     let config: DatabaseConfig = section_entry(state, SECTION, name)?;
+    let is_missing =
+        |volume: &str| state.config.get_by_segments(&["remote_volumes", volume]).is_none();
     Some(ResolvedDatabase {
+        lacks_archive_volume: config.archive.as_ref().is_some_and(|own| is_missing(&own.volume)),
         name: name.to_owned(),
         revision: state.config.get_by_segments(&[SECTION, name])?.revision(),
         volume: section_entry(state, VOLUMES_SECTION, &config.volume).unwrap_or_default(),

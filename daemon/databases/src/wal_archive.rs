@@ -19,6 +19,9 @@ pub struct WalArchiveConfig {
     pub name: String,
     /// The history of the data that the archive belongs to.
     pub base: u64,
+    /// The database's `backup_end_s` when the archive began. Its first backup changes that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_backup_end_s: Option<i64>,
     /// The time at which the master ended the archive, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
@@ -74,9 +77,12 @@ impl DatabaseHealth {
         self.database.active_archive().and(self.primary()?.1.archiver.as_ref())
     }
 
-    /// The archive, if more WAL waits for its store than the instances keep anyway. Further WAL
-    /// would fill the primary's disk, and a failover would lose it.
-    pub fn overflowing_archive(&self) -> Option<&WalArchiveConfig> {
+    /// The archive, if its volume is gone, or if more WAL waits for it than the instances keep
+    /// anyway. Further WAL would fill the primary's disk, and a failover would lose it.
+    pub fn archive_to_end(&self) -> Option<&WalArchiveConfig> {
+        if self.database.lacks_archive_volume {
+            return self.database.active_archive();
+        }
         let archiver = self.archiver().filter(|archiver| archiver.error.is_some())?;
         let waiting_bytes = archiver.own_waiting_segments * SEGMENT_BYTES;
         self.database.active_archive().filter(|_| waiting_bytes > self.database.wal_keep_bytes())
@@ -95,9 +101,14 @@ impl DatabaseHealth {
         if self.database.active_archive().is_none() {
             return Some(format!("the WAL archive ended when the data was replaced: {remedy}"));
         }
-        let archiver = self.archiver()?;
-        let error = archiver.error.as_ref()?;
-        Some(format!("{} WAL segments wait for {volume}: {error}", archiver.waiting_segments))
+        if let Some(WalArchiverStatus { waiting_segments, error: Some(error), .. }) =
+            self.archiver()
+        {
+            return Some(format!("{waiting_segments} WAL segments wait for {volume}: {error}"));
+        }
+        let lacks_backup = archive.previous_backup_end_s == self.database.config.backup_end_s;
+        let remedy = "no time in it can be restored until db_backup_start has ended well";
+        lacks_backup.then(|| format!("the WAL archive has no backup yet: {remedy}"))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Finds the record behind a plan's id, for saved dry runs and for firmware updates alike.
 
 use crate::environment_traits::HistoryAccess;
-use crate::firmware::firmware_update::APPLY_PARAMS;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
@@ -9,6 +8,9 @@ use tiebeam_proto::record::{JobRecord, Mode};
 
 /// The job that takes its own plans in the parameter `plan`.
 pub const FIRMWARE_UPDATE: &str = "firmware_update";
+/// The parameters for applying a firmware plan. All others are for creating a plan.
+pub(crate) const FIRMWARE_APPLY_PARAMS: [&str; 7] =
+    ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 
 /// The record of the job `id`, if that job ended ok and made a plan of either kind.
 pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>> {
@@ -19,7 +21,7 @@ pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>
 /// The parameters for applying that a firmware plan's call had. Only a dry run with `unseen` has
 /// any.
 pub fn firmware_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
-    record.parameters.iter().filter(|(name, _)| APPLY_PARAMS.contains(&name.as_str()))
+    record.parameters.iter().filter(|(name, _)| FIRMWARE_APPLY_PARAMS.contains(&name.as_str()))
 }
 
 /// Whether the record lists the firmware that an update would write.

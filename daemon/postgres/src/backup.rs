@@ -219,6 +219,13 @@ pub(crate) fn remove_backups(
 ) -> Result<(), String> {
     let in_archive = listing.backups.iter().filter(|backup| backup.archive == archive);
     let (removed, kept): (Vec<_>, Vec<_>) = in_archive.partition(|one| labels.contains(&one.label));
+    // An archive that could not be read is listed without backups, and must not count as empty.
+    if crate::backup_listing::count_backups(pgbackrest, archive)? != removed.len() + kept.len() {
+        return Err(format!("the archive {archive} has backups that Tiebeam cannot list"));
+    }
+    if removed.is_empty() {
+        return Ok(());
+    }
     if kept.is_empty() {
         run_pgbackrest(&mut pgbackrest.archive_command("stop", archive))?;
         // `--force` skips the look at a server, which this archive no longer has.

@@ -6,6 +6,7 @@ use crate::pgbackrest::{PgBackRest, run_pgbackrest};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::process::Command;
 use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup, WalCoverage};
 use tiebeam_databases::wal_archive::WalSegment;
 
@@ -58,13 +59,24 @@ fn stanza_error(stanza: &StanzaInfo) -> String {
     first.split_once("] ").map_or(first, |(_, text)| text).to_owned()
 }
 
+fn read_info(mut info: Command) -> Result<Vec<StanzaInfo>, String> {
+    let printed = run_pgbackrest(info.args(["--output=json", "--io-timeout=10"]))?;
+    serde_json::from_str(&printed)
+        .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))
+}
+
+/// The number of backups in an archive, including those that Tiebeam has not made.
+pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<usize, String> {
+    match read_info(pgbackrest.archive_command("info", archive))?.first() {
+        Some(stanza) if stanza.status.code == STATUS_ERROR => Err(stanza_error(stanza)),
+        stanza => Ok(stanza.map_or(0, |stanza| stanza.backup.len())),
+    }
+}
+
 /// Lists the store. It fails if nothing in the store can be read.
 pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, String> {
     pgbackrest.check_directory()?;
-    let mut info = pgbackrest.command("info");
-    let printed = run_pgbackrest(info.args(["--output=json", "--io-timeout=10"]))?;
-    let stanzas: Vec<StanzaInfo> = serde_json::from_str(&printed)
-        .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
+    let stanzas = read_info(pgbackrest.command("info"))?;
     let mut listing = BackupListing::default();
     for stanza in &stanzas {
         match stanza.status.code {

@@ -107,8 +107,8 @@ impl InstanceDirectory {
         fs::read_to_string(self.data.join("PG_VERSION")).ok()?.trim().parse().ok()
     }
 
-    /// Lets `build` fill a new data directory, and makes that the job's seed. After an error nothing
-    /// is left of it.
+    /// Lets `build` fill a new data directory, and makes that the job's seed. After an error
+    /// nothing is left of it.
     pub(crate) fn build_seed<T>(
         &self,
         job: &str,

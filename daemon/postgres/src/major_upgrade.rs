@@ -40,9 +40,15 @@ impl<'a> MajorUpgrade<'a> {
 
     /// Checks the data of a primary, which may be running.
     pub(crate) fn check(&self) -> Result<UpgradeCheck, String> {
+        let version = fs::read_to_string(self.root.join("data/PG_VERSION")).unwrap_or_default();
+        if version.trim().parse() == Ok(self.options.seed.version) {
+            let last_line = "The data has this version already".to_owned();
+            return Ok(UpgradeCheck { needed_bytes: 0, last_line, is_upgraded: true });
+        }
         let scratch = tempfile::tempdir_in(&self.root).map_err(cannot("write to", &self.root))?;
         let last_line = self.run_pg_upgrade(&scratch.path().join("data"), &["--check"])?;
-        Ok(UpgradeCheck { needed_bytes: tree_bytes(&self.root.join("data/base")), last_line })
+        let needed_bytes = tree_bytes(&self.root.join("data/base"));
+        Ok(UpgradeCheck { needed_bytes, last_line, is_upgraded: false })
     }
 
     pub(crate) fn upgrade(&self, directory: &InstanceDirectory) -> Result<(), String> {

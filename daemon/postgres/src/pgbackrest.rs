@@ -153,3 +153,28 @@ pub(crate) fn run_pgbackrest(command: &mut Command) -> Result<String, String> {
     let error = last_error(&String::from_utf8_lossy(&output.stderr));
     Err(format!("pgBackRest: {}", error.unwrap_or_else(|| output.status.to_string())))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_error_is_its_cause_without_hints() {
+        let cases = [
+            ("WARN: slow\n", None),
+            ("ERROR: [037]: no path\n       HINT: is it set?\n", Some("no path")),
+            ("ERROR: [104]: errors:\n       repo1: disk full\n", Some("errors: repo1: disk full")),
+            (
+                "ERROR: [042]: timeout\nERROR: [104]: check the log file for details",
+                Some("timeout"),
+            ),
+            (
+                "ERROR: [039]: 403:\n   *** Headers ***:\n   <Code>AccessDenied</Code>",
+                Some("403: AccessDenied"),
+            ),
+        ];
+        for (output, expected) in cases {
+            assert_eq!(last_error(output).as_deref(), expected, "{output}");
+        }
+    }
+}

@@ -21,6 +21,9 @@ const STATUS_DIRECTORY: &str = "pg_wal/archive_status";
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The archiver counts as failing when its oldest file has waited this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// It also counts as failing when this many segments have been waiting for [`BACKLOG_TIMEOUT`].
+const BACKLOG_SEGMENTS: usize = 4;
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What PostgreSQL does with a finished WAL segment.
 #[derive(Clone, PartialEq)]
@@ -115,6 +118,7 @@ pub(crate) struct WalArchiverMonitor {
     scanned: Option<(Instant, WalArchiverStatus)>,
     /// The file that the archiver takes next, and since when.
     next_file: Option<(String, Instant)>,
+    backlog_since: Option<Instant>,
 }
 
 impl WalArchiverMonitor {
@@ -141,13 +145,17 @@ impl WalArchiverMonitor {
         let is_stalled =
             self.next_file.as_ref().is_some_and(|(_, at)| at.elapsed() > STALL_TIMEOUT);
         let segments = || waiting.iter().filter_map(|name| WalSegment::from_name(name));
+        let has_backlog = segments().count() >= BACKLOG_SEGMENTS;
+        self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or_else(Instant::now));
+        let is_slow = self.backlog_since.is_some_and(|since| since.elapsed() > BACKLOG_TIMEOUT);
+        let stall = is_stalled.then(|| {
+            let logged = pgbackrest::last_error(&server_log::newest_lines(&directory.logs));
+            logged.unwrap_or_else(|| "the store does not answer".to_owned())
+        });
         let status = WalArchiverStatus {
             waiting_segments: segments().count() as u64,
             own_waiting_segments: segments().filter(|one| one.timeline == epoch).count() as u64,
-            error: is_stalled.then(|| {
-                let logged = pgbackrest::last_error(&server_log::newest_lines(&directory.logs));
-                logged.unwrap_or_else(|| "the store does not answer".to_owned())
-            }),
+            error: stall.or_else(|| is_slow.then(|| "the store is slower than the writes".into())),
         };
         self.scanned = Some((Instant::now(), status.clone()));
         status

@@ -75,7 +75,7 @@ async fn control_databases(engine: &Arc<Engine>) {
                 let proposal = DatabaseStepProposal { name: name.clone(), id, epoch, step };
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
             }
-            if let Some(archive) = health.overflowing_archive() {
+            if let Some(archive) = health.archive_to_end() {
                 let task = running_ends.remove(&archive.name).unwrap_or_else(|| {
                     AbortOnDropHandle::new(tokio::spawn(end_archive(
                         engine,

@@ -39,17 +39,21 @@ pub fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<Data
     Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
-/// A remote volume with its secret key. A credential that cannot be opened gives keys that the store
-/// refuses, because no keys would mean the machine's role.
+/// A remote volume with its secret key. A credential that cannot be opened gives keys that the
+/// store refuses, because no keys would mean the machine's role.
 pub fn open_backup_store(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
     let entry = state.config.get_by_segments(&["remote_volumes", name])?;
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
     let open_keys = |credential: &str| {
         let entry = state.config.get_by_segments(&["credentials", credential])?;
         let sealed = config_tree::sealed_ciphertext(entry.leaf_child_value("secret")?)?;
-        let secret =
+        let secret: String =
             serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
-        Some((entry.string_field("user")?.to_owned(), secret))
+        let user = entry.string_field("user")?;
+        // A line break would add options to pgBackRest's configuration file.
+        let one_line =
+            |text: &str| Some(text.trim().to_owned()).filter(|own| !own.contains(char::is_control));
+        one_line(user).zip(one_line(&secret))
     };
     let missing = || ("missing".to_owned(), "missing".to_owned());
     Some(BackupStore {

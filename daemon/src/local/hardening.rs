@@ -100,7 +100,14 @@ pub fn harden_process() -> Result<(), HardeningError> {
 /// dies.
 #[derive(Debug)]
 pub struct DataDirLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DataDirLock {
+    /// Closing is not enough, because a child process shares the lock from fork until exec.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
 }
 
 /// Checks that the data directory belongs to the daemon's user and is closed to others, then locks
@@ -131,7 +138,7 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, HardeningError> {
     // Ignore a failed write, as on a full disk. The pid in the lock file is used only in the error
     // message of another process that finds the directory locked.
     let _ = write_pid(&mut file);
-    Ok(DataDirLock { _file: file })
+    Ok(DataDirLock { file })
 }
 
 /// Searches the data directory, and one level below, for a file that belongs to another user and

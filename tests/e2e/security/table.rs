@@ -378,6 +378,11 @@ fn example_params(name: &str, who: JobAccess, user: &str) -> Value {
     if let JobAccess::OrSelf(parameter) = who {
         params[parameter] = json!(user);
     }
+    // A schedule also needs the right to run its job.
+    if name == "schedule_add" {
+        params["job"] = json!("cluster_info");
+        params["params"] = json!({});
+    }
     params
 }
 

@@ -218,10 +218,11 @@ def test_updates(examples, site):
     wait_for("the release", lambda: not site.held("web-04"))
     cluster.output("device_set", devices="web-04", groups=["web"])
     site.image("BIOS", "3.0", name="bios-3", model="R2")
+    examples.override("firmware_update", to="bios-3")
     with examples.stale("firmware_update"):
         cluster.output("firmware_image_set", image="bios-3", fields={"tags": ["tested"]})
-    updated = examples.act("firmware_update", devices=changed(examples.observe))
-    print(updated.output)
+    uses = ["firmware/images/bios-3"]
+    examples.act("firmware_update", devices=changed(examples.observe), uses=uses)
     wait_for("the release", lambda: not site.held("web-04"))
     both = ["bystander", "web-04"]
     cluster.output("device_hold", devices=both, why="on loan")

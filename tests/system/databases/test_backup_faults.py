@@ -74,6 +74,20 @@ def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_sit
     print(f"{len(writers.acknowledged)} commits meanwhile, none lost")
 
 
+def test_a_failed_first_backup_is_a_problem_and_latest_is_declined(make_site):
+    site = make_site(1)
+    site.add_directory_store()
+    shop = site.create(redundancy=1)
+    shop.back_up()
+    site.add_directory_store("other")
+    # pgBackRest refuses to back up a link that leaves the data directory.
+    (shop.folder(site.nodes[0]) / "data/base/link").symlink_to("/nonexistent")
+    failure(shop.exec("db_backup_start", backup_volume_name="other", level=0))
+    assert "the WAL archive has no backup yet" in shop.info()["info"]
+    shop.exec("db_stop").check()
+    assert "the newest archive has no usable backup" in shop.refusal("db_restore", time="latest")
+
+
 def test_a_hanging_store_fails_the_backup_and_can_be_aborted(make_site, bucket):
     site = make_site(1)
     site.cluster.output("remote_volume_add", bucket.volume("depot"))

@@ -2,8 +2,8 @@
 
     tests/system/run databases/test_backup_speed.py -m long -n 0 -s
 
-Both sides use zstd, bundles and one process for each core. A restore ends when PostgreSQL takes
-writes.
+Both sides use zstd, bundles and one process for each core. A restore keeps the old data, and
+ends when PostgreSQL takes writes.
 """
 
 import os
@@ -17,7 +17,7 @@ import pytest
 from lab.cluster import lacking, wait_for
 from lab.databases import postgres_programs
 
-ROUNDS = 5
+ROUNDS = 3
 FILL = """create table filler as
     select n, md5(n::text) || repeat(md5((-n)::text), 14) as text
     from generate_series(1, 2000000) n"""
@@ -80,20 +80,21 @@ class ByHand:
     def time_round(self):
         backup = seconds(lambda: self.pgbackrest("backup", "--type=full"))
         self.pg_ctl("stop")
-        shutil.rmtree(self.data)
-        return backup, seconds(self.restore)
+        old = self.data.rename(self.folder / "old")
+        restore = seconds(self.restore)
+        shutil.rmtree(old)
+        return backup, restore
 
 
 def time_round(shop, node):
-    # The first backup after a restore also begins a new archive.
-    first = seconds(shop.back_up)
+    # Each backup follows a restore, so it also begins a new archive.
     backup = seconds(shop.back_up)
     newest = shop.backups()[-1]["id"]
     shop.exec("db_stop").check()
     restore = seconds(lambda: shop.exec("db_restore", backup_id=newest).check())
     for old in shop.folder(node).glob("obsolete-*"):
         shutil.rmtree(old)
-    return backup, restore, first
+    return backup, restore
 
 
 @pytest.mark.long
@@ -108,15 +109,12 @@ def test_backup_and_restore_beside_pgbackrest_by_hand(make_site):
     hand = ByHand(site.disks / "hand")
     size = int(shop.sql("select pg_database_size('shop')")[0][0])
     rounds = [(*time_round(shop, site.nodes[0]), *hand.time_round()) for _ in range(ROUNDS)]
-    backup, restore, first, hand_backup, hand_restore = map(
-        statistics.median, zip(*rounds, strict=True)
-    )
+    backup, restore, hand_backup, hand_restore = map(statistics.median, zip(*rounds, strict=True))
     assert shop.sql("select count(*) from filler") == [(2_000_000,)]
     assert hand.sql("select count(*) from filler") == "2000000"
     print(f"\n{size / 1e9:.2f} GB, medians of {ROUNDS} rounds")
     for name, own, other in [
         ("backup", backup, hand_backup),
-        ("first backup", first, hand_backup),
         ("restore", restore, hand_restore),
     ]:
         print(f"{name}: {own:.2f} s, by hand {other:.2f} s, ratio {own / other:.2f}")

@@ -1,5 +1,7 @@
 """ConfD's jobs for backups, on a directory that all nodes share."""
 
+from datetime import UTC, datetime
+
 import pytest
 
 from lab.cluster import wait_for
@@ -94,3 +96,24 @@ def test_bad_input_names_its_field(site, store):
     ]
     for job, params, text in cases:
         assert text in wrong.refusal(job, **params), job
+
+
+def test_a_namesake_is_not_restored_or_deleted_by_mistake(site, store):
+    earlier = site.create("twin")
+    earlier.insert(1, 1)
+    foreign = earlier.back_up()
+    for job in ("db_stop", "db_delete"):
+        earlier.exec(job).check()
+    site.cluster.output("st_volume_delete", vname="twin")
+    twin = site.create("twin")
+    twin.insert(2, 2)
+    between = datetime.now(UTC).isoformat()
+    twin.back_up()
+    twin.exec("db_stop").check()
+    assert "outside the archive" in twin.refusal("db_restore", time=between)
+    assert "give force" in twin.refusal("db_backups_delete", backup_list=[foreign])
+
+    archives = store / "tiebeam-backups/backup"
+    assert len(list(archives.glob("twin-*"))) == 2
+    twin.exec("db_backups_delete", backup_list=[foreign], force=True).check()
+    assert len(list(archives.glob("twin-*"))) == 1

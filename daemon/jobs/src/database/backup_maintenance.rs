@@ -25,6 +25,11 @@ pub(crate) static DELETE: Job = Job {
         params: &[
             DB_NAME,
             Param::mandatory("backup_list", ParamType::Lines, "the ids from db_backup_list"),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also those of an earlier or another cluster's database of this name",
+            ),
         ],
         examples: &[r#"{"db_name": "shop",
             "backup_list": ["10000 shop/id_7/level_0/node_0/backup_202611210200 shop"]}"#],
@@ -49,7 +54,7 @@ pub(crate) static CHANGE_EXPIRATION: Job = Job {
             Param::mandatory(
                 "expire_time",
                 ParamType::IntOrLine,
-                "a time in UTC such as 2027-05-14 05:00:00, a duration from now, or empty for never",
+                "a time in UTC such as 2027-05-14 05:00:00, a duration, or empty for never",
             ),
         ],
         examples: &[r#"{"backup_volume_name": "depot", "backup_files": "shop/id_7/level_0",
@@ -124,6 +129,11 @@ async fn plan_deletion(run: &Run) -> Result<StoreRequests, JobError> {
         if backup.database != database.name {
             let why = format!("{id} is a backup of {}, not of {}", backup.database, database.name);
             return Err(JobError::Declined(why));
+        }
+        if backup.database_id != database.config.id && !run.bool_param("force", false) {
+            return Err(JobError::Declined(format!(
+                "{id} is of another database of this name, which may still use it: give force"
+            )));
         }
         let key = (&volume.name, &backup.archive);
         by_archive.entry(key).or_insert((volume, Vec::new())).1.push(backup);

@@ -67,7 +67,8 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
     let archive = in_use.unwrap_or_else(|| {
         let random = run.secrets().derive("WAL archive", &database.id).hash;
         let name = format!("{}-{random:.12}", database.name);
-        WalArchiveConfig { volume, name, base: state.base, ended: None }
+        let previous_backup_end_s = resolved.config.backup_end_s;
+        WalArchiveConfig { volume, name, base: state.base, previous_backup_end_s, ended: None }
     });
     let now = run.clock().now();
     let expiry_field = if run.param("expire").is_some() { "expire" } else { "expire_time" };

@@ -24,8 +24,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Change a database's parameters, memory, port, password or version",
         description: "PostgreSQL checks the new values first, and a wrong one changes nothing. \
             Running instances load the change at once. Returns `{pending_restart}`, the names of \
-            the parameters that wait for `db_restart`. A dry run makes all checks. With `version` it runs \
-            `pg_upgrade --check`, also on a running database, and returns `{from, to, check, needs}`.",
+            the parameters that wait for `db_restart`. A dry run makes all checks. With \
+            `version` it runs `pg_upgrade --check`, also on a running database, and returns \
+            `{from, to, check, needs}`.",
         params: &[
             DB_NAME,
             Param::optional("params", ParamType::Lines, "all parameters, as name=value"),

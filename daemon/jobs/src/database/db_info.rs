@@ -19,9 +19,9 @@ pub(crate) static JOB: Job = Job {
         description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \
             `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
             `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart`, \
-            `last_backup` and `instances`, which are those of active and suspended nodes. Each has `node`, \
-            `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is `primary`, \
-            `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
+            `last_backup` and `instances`, which are those of active and suspended nodes. Each \
+            has `node`, `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is \
+            `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
             `config.backups` has the backup schedules.",
         ..database_lookup::READ
     },

@@ -18,6 +18,7 @@ use tiebeam_databases::backup_requests::{
 };
 use tiebeam_databases::database_config;
 use tiebeam_databases::node_requests::{FirstInstanceOptions, VolumeOperation};
+use tiebeam_databases::wal_archive::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -108,26 +109,60 @@ async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError>
     Ok(())
 }
 
-/// The newest backup of `source` from which the WAL reaches the target.
-fn backup_for_time<'a>(
+/// The finished backups of `source`, oldest first. Other clusters may have a database of that name,
+/// so the backups of this cluster's database come before theirs.
+fn backups_of<'a>(
     volumes: &'a [VolumeListing],
     source: &str,
-    target: RestoreTarget,
-) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
+    own_id: Option<&str>,
+) -> Result<Vec<(&'a VolumeListing, &'a StoredBackup)>, JobError> {
     let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes));
     backups.retain(|(_, backup)| backup.database == source && backup.confirmed_us.is_some());
     backups.sort_by_key(|(_, backup)| backup.confirmed_us);
+    if backups.iter().any(|(_, backup)| own_id == Some(&backup.database_id)) {
+        backups.retain(|(_, backup)| own_id == Some(&backup.database_id));
+    }
+    let Some((_, first)) = backups.first() else {
+        return Err(JobError::Declined(format!(
+            "no remote volume has a backup of {source}: db_backup_list show_foreign: true lists all"
+        )));
+    };
+    if backups.iter().any(|(_, backup)| backup.database_id != first.database_id) {
+        return Err(JobError::Declined(format!(
+            "the backups are of several databases with the name {source}: give `backup_id`"
+        )));
+    }
+    Ok(backups)
+}
+
+/// Checks that `latest` by this backup is the newest state that a source in this cluster archived.
+fn check_latest(
+    run: &Run,
+    archive: &WalArchiveConfig,
+    backup: &StoredBackup,
+) -> Result<(), JobError> {
+    if backup.archive != archive.name {
+        let why = "the newest archive has no usable backup: give a time or a `backup_id`";
+        return Err(JobError::Declined(why.to_owned()));
+    }
+    if let Some(time) = &archive.ended {
+        run.warn(format!("the newest commits are missing: the archive took no WAL until {time}"));
+    }
+    Ok(())
+}
+
+/// The newest of `backups` from which the WAL reaches the target.
+fn backup_for_time<'a>(
+    backups: &[(&'a VolumeListing, &'a StoredBackup)],
+    source: &str,
+    target: RestoreTarget,
+) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
     let found = match target {
         RestoreTarget::Time(time_us) => backups.iter().rfind(|(_, one)| one.can_restore(time_us)),
         _ => backups.last().filter(|(_, backup)| backup.wal.is_some_and(|wal| !wal.has_gap)),
     };
     if let Some(found) = found {
         return Ok(*found);
-    }
-    if backups.is_empty() {
-        return Err(JobError::Declined(format!(
-            "no remote volume has a backup of {source}: db_backup_list show_foreign: true lists all"
-        )));
     }
     let ranges = restorable_ranges_us(backups.iter().map(|(_, backup)| *backup)).into_iter();
     let ranges = ranges.map(|(from, until)| {
@@ -144,14 +179,22 @@ fn backup_for_time<'a>(
 async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan, JobError> {
     let state = run.state();
     let id = run.str_param("backup_id");
-    let own_archive = database_config::database(&state, source).and_then(|own| own.config.archive);
-    let needed = own_archive.as_ref().filter(|_| id.is_none()).map(|archive| &*archive.volume);
+    let own = database_config::database(&state, source).map(|own| own.config);
+    let own_archive = own.as_ref().and_then(|own| own.archive.as_ref());
+    let target = restore_target(run.params())?;
+    let needed = own_archive.filter(|_| id.is_none()).map(|archive| &*archive.volume);
     let with_wal_of = id.is_none().then_some(source);
     let volumes = backup_lookup::list_all_volumes(run, node, needed, with_wal_of).await?;
     let (volume, backup) = match id {
         Some(id) => backup_lookup::find_backup(&volumes, id)?,
-        None => backup_for_time(&volumes, source, restore_target(run.params())?)?,
+        None => {
+            let backups = backups_of(&volumes, source, own.as_ref().map(|own| &*own.id))?;
+            backup_for_time(&backups, source, target)?
+        }
     };
+    if let Some(archive) = own_archive.filter(|_| target == RestoreTarget::EndOfArchive) {
+        check_latest(run, archive, backup)?;
+    }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
     }

@@ -56,10 +56,13 @@ async fn check_upgrade(
     Ok((SeedNode { epoch: state.epoch, node: state.last }, checked))
 }
 
-async fn plan_upgrade(database: &DatabaseHandle<'_>, version: u32) -> Result<SeedNode, JobError> {
+async fn plan_upgrade(
+    database: &DatabaseHandle<'_>,
+    version: u32,
+) -> Result<(SeedNode, UpgradeCheck), JobError> {
     let health = database_lookup::changeable_health(database).await?;
     database_lookup::ensure_stopped(&health, "a new `version`")?;
-    Ok(check_upgrade(database.run, &health, version).await?.0)
+    check_upgrade(database.run, &health, version).await
 }
 
 pub(super) async fn upgrade(
@@ -91,7 +94,12 @@ pub(super) async fn upgrade(
         }));
     }
     run.acquire_lock(JobPathLock::write(directories_lock_path(&database.name))).await?;
-    let seed = run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
+    let (seed, checked) =
+        run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
+    if checked.is_upgraded {
+        new_data::set_version(database, version).await?;
+        return Ok(done);
+    }
     let upgrade = VolumeOperation::Upgrade(upgrade_options(run, &resolved, version));
     VolumeRequester::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)

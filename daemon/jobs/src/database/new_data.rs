@@ -66,7 +66,7 @@ impl SeedNode {
         let health = database.health().await?;
         new_base(&health)?;
         if health.database.config.version != version {
-            db_set::run_as_child(database, "version", json!({"set": {"version": version}})).await?;
+            set_version(database, version).await?;
         }
         let has_new_data = |health: &DatabaseHealth| {
             let base = new_base(health)?;
@@ -78,6 +78,13 @@ impl SeedNode {
         }
         Ok(())
     }
+}
+
+pub(super) async fn set_version(
+    database: &DatabaseHandle<'_>,
+    version: u32,
+) -> Result<(), JobError> {
+    db_set::run_as_child(database, "version", json!({"set": {"version": version}})).await.map(drop)
 }
 
 /// Declines the job unless each online node has this version of PostgreSQL, and each active one has

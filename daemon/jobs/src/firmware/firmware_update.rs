@@ -22,9 +22,6 @@ use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// The parameters for applying an update plan. All other parameters are for creating a plan.
-pub(crate) const APPLY_PARAMS: [&str; 7] =
-    ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 /// The parameters that a caller who only has a permit (delegated right) may not use.
 const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 
@@ -101,7 +98,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
     }
     for name in params.keys() {
-        let why = match APPLY_PARAMS.contains(&name.as_str()) {
+        let why = match crate::plan_lookup::FIRMWARE_APPLY_PARAMS.contains(&name.as_str()) {
             false if has("plan") => "a plan is done as it was made; give this when you plan",
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"

@@ -113,8 +113,8 @@ pub(crate) static STATE: Job = Job {
     declaration: JobDeclaration {
         name: "remote_volume_state",
         summary: "Check whether a remote volume can be read",
-        description: "A node with a database lists the volume by pgBackRest. Returns `[\"Online\"]`, \
-            or `[\"Offline\"]` with the reason as a warning.",
+        description: "A node with a database lists the volume by pgBackRest. Returns \
+            `[\"Online\"]`, or `[\"Offline\"]` with the reason as a warning.",
         since_level: feature_level::BACKUPS,
         ..INFO.declaration
     },
