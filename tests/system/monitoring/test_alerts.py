@@ -61,10 +61,13 @@ SERIES = {
     "database_failover_wanted": (1, None),
     "database_failover_ready": (1, 0),
     "database_timeline": (2, "2x30 3+0"),
+    "database_archive_failing": (0, 1),
+    # The time of promtool begins at zero.
+    "database_backup_end_seconds": (0, -9 * 86400),
     "database_disk_bytes": (100 * GIB, None),
     "database_free_bytes": (50 * GIB, 9 * GIB),
 }
-MASTER_ONLY = ("wanted", "writable", "failover_ready")
+MASTER_ONLY = ("wanted", "writable", "failover_ready", "archive_failing", "backup_end_seconds")
 
 
 def scraped(troubled):
