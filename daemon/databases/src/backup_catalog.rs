@@ -37,7 +37,7 @@ pub struct StoredBackup {
     pub wal: Option<WalCoverage>,
 }
 
-/// How far the archived WAL reaches from a backup without a missing segment.
+/// The archived WAL that follows a backup without a missing segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalCoverage {
     /// The time at which the last of these segments was archived.

@@ -25,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKLOG_SEGMENTS: usize = 4;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What PostgreSQL does with a finished WAL segment.
+/// PostgreSQL's handling of a finished WAL segment.
 #[derive(Clone, PartialEq)]
 pub(crate) enum WalArchiveMode {
     /// There is no archive.

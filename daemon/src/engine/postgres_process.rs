@@ -1,6 +1,7 @@
 //! Starts `tiebeamd postgres`, the child process that runs as the databases' system user.
 
 use super::Engine;
+use serde::de::DeserializeOwned;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,16 +27,22 @@ pub fn postgres_command(program: &Path, mode: &str) -> Command {
     command
 }
 
+/// Decrypts the secret at these path segments, and parses it.
+fn open_secret<T: DeserializeOwned>(
+    engine: &Engine,
+    state: &State,
+    segments: &[&str],
+) -> Option<T> {
+    let sealed = state.config.get_by_segments(segments)?.to_sealed_value();
+    let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;
+    serde_json::from_slice(plain.expose()).ok()
+}
+
 /// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
 /// the cluster key yet.
 pub fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<DatabasePasswords> {
-    let open = |key: &str| {
-        let sealed = state.config.get_by_segments(&[SECTION, name, key])?.to_sealed_value();
-        engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()
-    };
-    let first: DatabasePasswords = serde_json::from_slice(open(PASSWORDS_KEY)?.expose()).ok()?;
-    let changed =
-        open(ADMIN_PASSWORD_KEY).and_then(|text| serde_json::from_slice(text.expose()).ok());
+    let first: DatabasePasswords = open_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
+    let changed = open_secret(engine, state, &[SECTION, name, ADMIN_PASSWORD_KEY]);
     Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
@@ -46,9 +53,7 @@ pub fn open_backup_store(engine: &Engine, state: &State, name: &str) -> Option<B
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
     let open_keys = |credential: &str| {
         let entry = state.config.get_by_segments(&["credentials", credential])?;
-        let sealed = config_tree::sealed_ciphertext(entry.leaf_child_value("secret")?)?;
-        let secret: String =
-            serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
+        let secret: String = open_secret(engine, state, &["credentials", credential, "secret"])?;
         let user = entry.string_field("user")?;
         // A line break would add options to pgBackRest's configuration file.
         let one_line =

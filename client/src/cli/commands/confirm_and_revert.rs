@@ -16,7 +16,7 @@ struct UnconfirmedJobArgs {
     /// The job that made the change; `tiebeam status` lists those that wait
     #[arg(value_name = "ID")]
     job: String,
-    /// Why this is done; kept in the job's record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

@@ -55,7 +55,7 @@ pub struct ApplyCommand {
     /// The secret parameters, or the options of a firmware update
     #[arg(value_name = "NAME: VALUE")]
     words: Vec<String>,
-    /// Why this is done; kept in the job's record (default: the plan's reason)
+    /// The reason, which is kept in the record (default: the plan's reason)
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Begin at this time, and compare with the plan then: 2026-11-22T01:00:00+01:00
