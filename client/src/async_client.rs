@@ -30,7 +30,7 @@ const EARLY_PAUSE: Duration = Duration::from_secs(1);
 /// A client of one cluster. Cloning is cheap, and clones share connections and credentials.
 #[derive(Clone, Debug)]
 pub struct Client {
-    caller: Arc<RetryingRpcSender>,
+    pub(crate) caller: Arc<RetryingRpcSender>,
 }
 
 /// The response of `job_cancel`.

@@ -63,6 +63,26 @@ impl Client {
         self.block_on(self.inner.call(method, params, repeatable))
     }
 
+    /// See [`crate::Client::upload`].
+    pub fn upload(
+        &self,
+        from: &std::path::Path,
+        to: &str,
+        progress: impl Fn(u64, Option<u64>),
+    ) -> Result<u64, Error> {
+        self.block_on(self.inner.upload(from, to, progress))
+    }
+
+    /// See [`crate::Client::download`].
+    pub fn download(
+        &self,
+        from: &str,
+        to: &mut impl std::io::Write,
+        progress: impl Fn(u64, Option<u64>),
+    ) -> Result<u64, Error> {
+        self.block_on(self.inner.download(from, to, progress))
+    }
+
     /// See [`crate::Client::batch`].
     pub fn batch(&self, calls: &[(&str, Value)]) -> Result<Vec<Result<Value, Error>>, Error> {
         self.block_on(self.inner.batch(calls))

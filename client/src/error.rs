@@ -134,6 +134,17 @@ pub enum Error {
     /// The job's outcome is not `OK`. Only `run` returns this error.
     #[error("job {} ended {}: {}", .0.result_jobid, .0.result_name, .0.result_desc)]
     Job(Box<ResultObject>),
+    /// A node refused an upload or a download.
+    #[error("{text}")]
+    Transfer {
+        /// The HTTP status code.
+        status: u16,
+        /// The node's reason.
+        text: String,
+    },
+    /// The bytes of a download cannot be written.
+    #[error("cannot write the download")]
+    Write(#[source] std::io::Error),
     /// Events were missed. Either the cluster has dropped them, or the connection was lost before
     /// the stream had a cursor to resume from.
     #[error("events are missing: the cluster has them from {from} on")]
@@ -170,6 +181,8 @@ impl Error {
             Error::RpcUnknown { .. } => "unknown_error",
             Error::Job(result) => &result.result_name,
             Error::EventGap { .. } => "event_gap",
+            Error::Transfer { .. } => "transfer_refused",
+            Error::Write(_) => "unwritable_file",
             Error::NoMaster { .. }
             | Error::Login { .. }
             | Error::Refused { .. }
@@ -249,6 +262,7 @@ impl Error {
         match self {
             Error::Rpc(error) => error.retryable,
             Error::Unreachable { .. } | Error::NoMaster { .. } | Error::AnswerLost { .. } => true,
+            Error::Transfer { status, .. } => *status == 503,
             _ => false,
         }
     }

@@ -8,7 +8,7 @@ use crate::node_address::NodeAddress;
 use crate::tls_connector::ClientTlsConnector;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST, HeaderValue, LOCATION, RETRY_AFTER};
-use http::uri::Authority;
+use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// that.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The `User-Agent` header, which the daemon records.
-const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
+pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP response, reduced to the fields that the client uses.
 #[derive(Debug, Default)]
@@ -58,7 +58,8 @@ pub(crate) struct ClientHttpTransport {
     https: Option<PooledHttpsClient>,
 }
 
-type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, Full<Bytes>>;
+type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, RequestBody>;
+pub(crate) type RequestBody = BoxBody<Bytes, std::io::Error>;
 
 impl ClientHttpTransport {
     /// `tls` is absent for a client that only knows a unix socket.
@@ -79,75 +80,72 @@ impl ClientHttpTransport {
         request: ClientHttpRequest<'_>,
     ) -> Result<RawResponse, HttpSendFailure> {
         let timeout = request.timeout;
-        let sent = async {
-            match address {
-                NodeAddress::Https(member) => self.send_https(member, request).await,
-                NodeAddress::Unix(path) => send_unix(path, request).await,
-            }
-        };
+        let sent = async { read_response(self.open(address, request.to_http()?).await?).await };
         match tokio::time::timeout(timeout, sent).await {
             Ok(answer) => answer,
             Err(elapsed) => Err(HttpSendFailure::Unanswered(elapsed.into())),
         }
     }
 
-    async fn send_https(
+    /// Sends a request whose URI is a path, and returns when the head of the response has come.
+    pub(crate) async fn open(
         &self,
-        member: &Authority,
-        request: ClientHttpRequest<'_>,
-    ) -> Result<RawResponse, HttpSendFailure> {
+        address: &NodeAddress,
+        mut call: http::Request<RequestBody>,
+    ) -> Result<http::Response<Incoming>, HttpSendFailure> {
+        let member = match address {
+            NodeAddress::Https(member) => member,
+            NodeAddress::Unix(path) => return open_unix(path, call).await,
+        };
         let pool = self.https.as_ref().ok_or_else(|| {
             HttpSendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
         })?;
-        let call = request.to_http(&format!("https://{member}{}", request.path))?;
-        let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
+        let uri = format!("https://{member}{}", call.uri()).parse::<http::Uri>();
+        *call.uri_mut() = uri.map_err(|error| HttpSendFailure::NotSent(error.into()))?;
+        pool.request(call).await.map_err(|error| match error.is_connect() {
             true => HttpSendFailure::NotSent(error.into()),
             false => HttpSendFailure::Unanswered(error.into()),
-        })?;
-        read_response(answer).await
+        })
     }
 }
 
 impl ClientHttpRequest<'_> {
     /// Converts the request to hyper's type.
-    fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, HttpSendFailure> {
+    fn to_http(&self) -> Result<http::Request<RequestBody>, HttpSendFailure> {
         let method = if self.body.is_some() { http::Method::POST } else { http::Method::GET };
         let mut call = http::Request::builder()
             .method(method)
-            .uri(uri)
+            .uri(self.path)
             .header(http::header::USER_AGENT, USER_AGENT)
             .header(CONTENT_TYPE, "application/json");
         if let Some(value) = &self.authorization {
             call = call.header(AUTHORIZATION, value);
         }
         let body = Bytes::from(self.body.clone().unwrap_or_default());
-        call.body(Full::new(body)).map_err(|error| HttpSendFailure::NotSent(error.into()))
+        let body = Full::new(body).map_err(|never| match never {}).boxed();
+        call.body(body).map_err(|error| HttpSendFailure::NotSent(error.into()))
     }
 }
 
-async fn send_unix(
+async fn open_unix(
     path: &Path,
-    request: ClientHttpRequest<'_>,
-) -> Result<RawResponse, HttpSendFailure> {
+    mut call: http::Request<RequestBody>,
+) -> Result<http::Response<Incoming>, HttpSendFailure> {
     let stream = tokio::net::UnixStream::connect(path)
         .await
         .map_err(|error| HttpSendFailure::NotSent(error.into()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| HttpSendFailure::NotSent(error.into()))?;
-    let driver = tokio::spawn(connection);
-    let mut call = request.to_http(request.path)?;
+    // The task ends when the response has been read or dropped.
+    tokio::spawn(connection);
     call.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
-    let answer = sender
-        .send_request(call)
-        .await
-        .map_err(|error| HttpSendFailure::Unanswered(error.into()))?;
-    let answer = read_response(answer).await;
-    driver.abort();
-    answer
+    sender.send_request(call).await.map_err(|error| HttpSendFailure::Unanswered(error.into()))
 }
 
-async fn read_response(answer: http::Response<Incoming>) -> Result<RawResponse, HttpSendFailure> {
+pub(crate) async fn read_response(
+    answer: http::Response<Incoming>,
+) -> Result<RawResponse, HttpSendFailure> {
     let head = parse_headers(answer.status().as_u16(), answer.headers());
     let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
     let body = body.collect().await.map_err(HttpSendFailure::Unanswered)?;

@@ -48,6 +48,7 @@ mod cluster_clock;
 mod dns_resolver;
 mod error;
 mod event_stream;
+mod file_transfer;
 mod history_pages;
 mod http_transport;
 mod job_description;

@@ -90,10 +90,10 @@ impl RpcCall<'_> {
 /// calls of a client share.
 #[derive(Debug)]
 pub(crate) struct RetryingRpcSender {
-    roster: NodeAddresses,
-    transport: ClientHttpTransport,
+    pub(crate) roster: NodeAddresses,
+    pub(crate) transport: ClientHttpTransport,
     credentials: RwLock<ClientCredentials>,
-    timeouts: CallTimeouts,
+    pub(crate) timeouts: CallTimeouts,
     pub(crate) clock: ClusterClockOffset,
 }
 
@@ -295,7 +295,10 @@ impl RetryingRpcSender {
             let request = ClientHttpRequest {
                 path: "/",
                 body: Some(body.to_vec()),
-                authorization: if call.login { self.authorization_header()? } else { None },
+                authorization: match call.login {
+                    true => self.authorization_header().map_err(CallRetryAction::Final)?,
+                    false => None,
+                },
                 timeout: self.timeouts.response_timeout.saturating_add(call.server_wait),
             };
             let sent = self.transport.send(&address, request).await;
@@ -320,7 +323,7 @@ impl RetryingRpcSender {
         Err(CallRetryAction::Next { error, pause: None })
     }
 
-    fn authorization_header(&self) -> Result<Option<HeaderValue>, CallRetryAction> {
+    pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
         let text = match &*self.credentials.read().unwrap_or_else(PoisonError::into_inner) {
             ClientCredentials::None => return Ok(None),
             ClientCredentials::Token(token) => {
@@ -332,11 +335,8 @@ impl RetryingRpcSender {
                 zeroize::Zeroizing::new(format!("Basic {}", engine.encode(pair.as_bytes())))
             }
         };
-        let mut value = HeaderValue::from_str(&text).map_err(|_| {
-            CallRetryAction::Final(Error::Login {
-                address: "a header, as it has line ends in it".into(),
-            })
-        })?;
+        let mut value = HeaderValue::from_str(&text)
+            .map_err(|_| Error::Login { address: "a header, as it has line ends in it".into() })?;
         value.set_sensitive(true);
         Ok(Some(value))
     }
@@ -475,7 +475,7 @@ fn malformed_response(method: &str, address: &str, reason: &str) -> Error {
 }
 
 /// The start of a body, as one line for a message.
-fn body_excerpt(body: &[u8]) -> String {
+pub(crate) fn body_excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect()
 }

@@ -133,6 +133,12 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         "the jobs of the group schedules",
         ConfigRollbackRule::External,
     ),
+    define_section(
+        crate::bucket_files::SECTION,
+        feature_level::FILES,
+        "bucket_add, bucket_modify or bucket_delete",
+        ConfigRollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.

@@ -193,6 +193,9 @@ pub struct JobDeclaration {
     pub groups: &'static [&'static str],
     /// The parameter that names the target user, if users may run the job on their own account.
     pub self_param: Option<&'static str>,
+    /// The parameter with the `BUCKET/PATH` on which the job works. The rights depend on that
+    /// bucket.
+    pub bucket_param: Option<&'static str>,
     /// Whether every user may run the job.
     pub everyone: bool,
     /// Examples: parameter objects as JSON text.
@@ -259,6 +262,7 @@ impl JobDeclaration {
         users: &["root"],
         groups: &["root", "exaadm"],
         self_param: None,
+        bucket_param: None,
         everyone: false,
         examples: &["{}"],
         locks: no_locks,

@@ -11,6 +11,7 @@
 
 pub mod apply;
 pub mod apply_effects;
+pub mod bucket_files;
 pub mod change_propagation;
 pub mod clock_and_edit_notices;
 pub mod config_path;
@@ -26,6 +27,7 @@ pub mod device_action;
 pub mod device_permit;
 pub mod feature_level;
 pub mod feed_cursor;
+pub mod file_digest;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod general_settings;

@@ -65,6 +65,9 @@ pub struct RequiredRights {
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Box<JobPermitsAndDeviceAction>>,
+    /// The bucket whose login `w` may run the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<String>,
 }
 
 /// An idempotency key and the digest of the call that used it.
@@ -192,6 +195,8 @@ pub enum PlannedStateWrite {
         /// The id of the job that made the change.
         job: String,
     },
+    /// Changes the list of the buckets' files. A plan has one such write at most.
+    File { change: crate::bucket_files::FileChange },
 }
 
 /// The inputs needed to derive a secret in a job's output again, so that the secret itself is not

@@ -3,6 +3,7 @@
 //! State is changed by [`State::apply`](crate::apply) only. Its large maps share structure, so
 //! cloning it is a handful of pointer copies: readers, planners and snapshots each hold a clone.
 
+use crate::bucket_files;
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::{ConfigTree, Hash};
 use crate::credential_expiry::ClusterAndWallTime;
@@ -247,6 +248,8 @@ pub struct State {
     pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schedule_cursors: crate::schedules::ScheduleCursors,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub files: bucket_files::BucketFiles,
     /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
     /// Jobs that created a revision and have not reached the stage `committed`.
@@ -350,7 +353,10 @@ impl State {
 
     /// The revision of a user's entry. Any change to the entry invalidates the user's tokens.
     pub fn user_entry_revision(&self, user: &str) -> Option<u64> {
-        self.config.get_by_segments(&["users", user]).map(|node| node.revision())
+        match bucket_files::bucket_of_login(user) {
+            Some(bucket) => self.write_login_revision(bucket),
+            None => self.config.get_by_segments(&["users", user]).map(|node| node.revision()),
+        }
     }
 
     /// A value of a user's entry.
@@ -360,7 +366,10 @@ impl State {
 
     /// Whether the user exists and may log in.
     pub fn is_user_enabled(&self, user: &str) -> bool {
-        self.user_field(user, "login_enabled").and_then(Value::as_bool).unwrap_or(false)
+        match bucket_files::bucket_of_login(user) {
+            Some(bucket) => self.write_login_revision(bucket).is_some(),
+            None => self.user_field(user, "login_enabled") == Some(&Value::Bool(true)),
+        }
     }
 
     /// A user's groups, starting with the primary group. Empty if the user does not exist.
@@ -392,6 +401,12 @@ impl State {
         if !self.is_user_enabled(user) {
             return Err(AccessDenied::Disabled(user.to_owned()));
         }
+        if let Some(bucket) = bucket_files::bucket_of_login(user) {
+            return match needs.bucket.as_deref() == Some(bucket) {
+                true => Ok(MatchedAccessRule::User(user)),
+                false => Err(not_allowed(user, needs)),
+            };
+        }
         if needs.everyone {
             return Ok(MatchedAccessRule::Everyone);
         }
@@ -413,10 +428,7 @@ impl State {
             .or_else(permit)
         {
             Some(rule) => Ok(rule),
-            None => Err(AccessDenied::NotAllowed {
-                user: user.to_owned(),
-                allowed: describe_allowed_callers(needs),
-            }),
+            None => Err(not_allowed(user, needs)),
         }
     }
 
@@ -443,7 +455,7 @@ impl State {
     }
 }
 
-fn describe_allowed_callers(needs: &RequiredRights) -> String {
+fn not_allowed(user: &str, needs: &RequiredRights) -> AccessDenied {
     let mut allowed: Vec<String> = needs.users.iter().map(|user| format!("user {user}")).collect();
     allowed.extend(needs.groups.iter().map(|group| format!("group {group}")));
     if needs.self_user.is_some() {
@@ -452,5 +464,5 @@ fn describe_allowed_callers(needs: &RequiredRights) -> String {
     if needs.scope.is_some() {
         allowed.push("holders of a valid permit that covers the whole call".to_owned());
     }
-    allowed.join(", ")
+    AccessDenied::NotAllowed { user: user.to_owned(), allowed: allowed.join(", ") }
 }

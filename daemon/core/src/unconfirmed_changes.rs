@@ -27,7 +27,7 @@ const UNCONFIRMED_PER_USER_MAX: usize = 10;
 pub const IRREVERSIBLE_KEY: &str = "irreversible";
 pub(crate) const USER_DELETION: &str = "the deletion of a user";
 /// The nodes create and delete files by these sections, and a revert cannot bring files back.
-const SECTIONS_WITH_FILES: [&str; 3] = ["databases", "firmware", "volumes"];
+const SECTIONS_WITH_FILES: [&str; 4] = ["buckets", "databases", "firmware", "volumes"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnconfirmedChange {
@@ -125,6 +125,7 @@ pub fn irreversible_effect(
         PlannedStateWrite::Permit { .. } | PlannedStateWrite::PermitRevoke { .. } => {
             Some("a change of permits")
         }
+        PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::ClockAccept { .. }
         | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),

@@ -92,6 +92,8 @@ pub enum HttpEndpointScope {
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
     Metrics,
+    /// Only the buckets, without the prefix `/files` (`files.listen`).
+    BucketFs,
     /// Only `POST /join`. A joining node has no certificate yet, so it gets this restricted role
     /// when client certificates are required.
     Join,

@@ -3,6 +3,7 @@
 
 use super::call_memory_limit::CallMemoryGuard;
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
     RETRY_AFTER, WWW_AUTHENTICATE,
@@ -10,30 +11,41 @@ use http::header::{
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
 use serde_json::Value;
-use std::convert::Infallible;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A response body that is fully buffered in memory.
-#[derive(Debug, Default)]
-pub struct ResponseBody(Option<Bytes>);
+pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
+
+#[derive(Default)]
+pub struct ResponseBody {
+    buffered: Option<Bytes>,
+    /// The bytes of a body that is too large for memory. An error aborts the response.
+    stream: Option<ByteStream>,
+}
+
+impl std::fmt::Debug for ResponseBody {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ResponseBody").field("buffered", &self.buffered).finish_non_exhaustive()
+    }
+}
 
 impl ResponseBody {
     /// Drops the bytes, for a response to `HEAD`.
     pub fn clear(&mut self) {
-        self.0 = None;
+        *self = ResponseBody::default();
     }
 
-    /// The body's length in bytes.
+    /// The number of buffered bytes.
     pub(crate) fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, Bytes::len)
+        self.buffered.as_ref().map_or(0, Bytes::len)
     }
 
     /// Ties the memory guard to the body, so that the body counts against the user's memory limit
     /// until it is freed.
     pub(crate) fn attach_memory_guard(&mut self, charge: CallMemoryGuard) {
-        self.0 = self
-            .0
+        self.buffered = self
+            .buffered
             .take()
             .map(|bytes| Bytes::from_owner(MemoryChargedBytes { bytes, _charge: charge }));
     }
@@ -52,25 +64,30 @@ impl AsRef<[u8]> for MemoryChargedBytes {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match &mut self.stream {
+            Some(stream) => stream.as_mut().poll_next(cx).map_ok(Frame::data),
+            None => Poll::Ready(self.buffered.take().map(|bytes| Ok(Frame::data(bytes)))),
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_none()
+        self.buffered.is_none() && self.stream.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.0.as_ref().map_or(0, Bytes::len) as u64)
+        match self.stream {
+            Some(_) => SizeHint::default(),
+            None => SizeHint::with_exact(self.len() as u64),
+        }
     }
 }
 
-/// An HTTP response with a fully buffered body.
 pub type HttpResponse = Response<ResponseBody>;
 
 /// The header that carries this node's applied index.
@@ -80,14 +97,14 @@ pub const TIEBEAM_APPLIED: HeaderName = HeaderName::from_static("tiebeam-applied
 pub const JSON: &str = "application/json";
 /// XML-RPC's content type.
 pub const XML: &str = "text/xml";
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Builds a response with the given body and `Cache-Control: no-store`.
 pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
     let length = bytes.len();
-    let body = ResponseBody((length > 0).then(|| Bytes::from(bytes)));
+    let body = ResponseBody { buffered: (length > 0).then(|| Bytes::from(bytes)), stream: None };
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     let headers = answer.headers_mut();
@@ -95,6 +112,15 @@ pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>)
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
     headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+}
+
+/// Builds a 200 response without a `Content-Length`.
+pub fn with_stream(content_type: &'static str, stream: ByteStream) -> HttpResponse {
+    let mut answer = Response::new(ResponseBody { buffered: None, stream: Some(stream) });
+    let headers = answer.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     answer
 }

@@ -6,9 +6,10 @@
 //! `tls_config`. `http_connection` runs hyper with the timers of `idle_timeout`. `request_router`
 //! checks `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body`
 //! selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in
-//! `websocket`, `api_v1` and `status_endpoints`. `rpc_dispatch` and `method_table` pass the call to
-//! [`service_trait::DaemonApiService`]. `request_metadata` collects the details for the call's
-//! record, and `http_response` builds the response. `graceful_shutdown` stops the server.
+//! `websocket`, `api_v1`, `bucket_endpoint` and `status_endpoints`. `rpc_dispatch` and
+//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request_metadata` collects
+//! the details for the call's record, and `http_response` builds the response. `graceful_shutdown`
+//! stops the server.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
@@ -16,6 +17,9 @@
 //! socket, and never panics on a request.
 
 mod api_v1;
+pub mod bucket_endpoint;
+pub mod bucket_request;
+pub mod byte_range;
 pub mod call_memory_limit;
 pub mod confd_rest;
 pub mod connection_limits;
@@ -188,6 +192,15 @@ impl ApiServer {
         tls: Arc<ClientListenerTlsConfig>,
     ) -> ListenerHandle {
         self.spawn_accept_loop(listener, tcp_listener::ListenerKind::Tls(tls))
+    }
+
+    /// Serves the buckets alone, at the paths that BucketFS clients use.
+    pub fn serve_bucketfs(
+        &self,
+        listener: TcpListener,
+        tls: Arc<ClientListenerTlsConfig>,
+    ) -> ListenerHandle {
+        self.spawn_accept_loop(listener, tcp_listener::ListenerKind::BucketFs(tls))
     }
 
     /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound

@@ -105,7 +105,7 @@ pub async fn read_body(
     Ok(BufferedBody { bytes, _permit: permit })
 }
 
-async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
+pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(BodyError::Broken)?;
         if let Ok(chunk) = frame.into_data() {
@@ -118,14 +118,20 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
 /// Reads and discards the rest of a body, within limits. A client that waits for `100 Continue` has
 /// sent no body and is not asked for it.
 pub async fn discard_remaining_body(body: &mut Incoming, headers: &HeaderMap) {
-    if body.is_end_stream() || headers.contains_key(EXPECT) {
+    if !headers.contains_key(EXPECT) {
+        discard_up_to(body, DRAIN_BYTES_MAX).await;
+    }
+}
+
+pub(crate) async fn discard_up_to(body: &mut Incoming, bytes_max: usize) {
+    if body.is_end_stream() {
         return;
     }
     let draining = async {
         let mut drained = 0;
         while let Ok(Some(chunk)) = next_chunk(body).await {
             drained += chunk.len();
-            if drained > DRAIN_BYTES_MAX {
+            if drained > bytes_max {
                 return;
             }
         }

@@ -9,6 +9,7 @@
 //! calls [`handle_request`] once per request.
 
 use super::api_v1;
+use super::bucket_endpoint;
 use super::http_connection::{HttpConnection, HttpEndpointScope};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
@@ -138,6 +139,9 @@ async fn route_request(
     parts: Parts,
     body: Incoming,
 ) -> HttpResponse {
+    if let Some(path) = bucket_endpoint::encoded_path(connection.role, parts.uri.path()) {
+        return Box::pin(bucket_endpoint::handle_request(connection, &parts, path, body)).await;
+    }
     let has_console = || connection.shared.service.console_cookie_name().is_some();
     let found = RoutedHttpEndpoint::from_path(parts.uri.path())
         .filter(|found| {

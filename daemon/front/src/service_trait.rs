@@ -5,6 +5,7 @@
 //! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait
 //! once, and tests use a small double. This module holds only declarations.
 
+use super::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http::StatusCode;
@@ -296,6 +297,15 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
         drop(call);
         Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
+    }
+
+    /// Serves a request for the buckets. Only an upload reads `body`.
+    fn handle_bucket_request<'a>(
+        &self,
+        _request: BucketRequest,
+        _body: &'a mut UploadBody,
+    ) -> BoxFuture<'a, Result<BucketReply, BucketError>> {
+        Box::pin(async { Err(BucketError::unavailable("this node serves no files")) })
     }
 
     /// The master of the newest term this node knows.

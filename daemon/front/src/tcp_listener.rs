@@ -27,6 +27,8 @@ pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum ListenerKind {
     /// The full API over TLS.
     Tls(Arc<ClientListenerTlsConfig>),
+    /// Only the buckets, over TLS.
+    BucketFs(Arc<ClientListenerTlsConfig>),
     /// Metrics in plain HTTP.
     Metrics,
 }
@@ -97,7 +99,12 @@ fn admit_tcp_connection(
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
         match (kind, slot) {
-            (ListenerKind::Tls(tls), slot) => serve_tls(stream, address, &tls, shared, slot).await,
+            (ListenerKind::Tls(tls), slot) => {
+                serve_tls(stream, address, (&tls, HttpEndpointScope::Rpc), shared, slot).await;
+            }
+            (ListenerKind::BucketFs(tls), slot) => {
+                serve_tls(stream, address, (&tls, HttpEndpointScope::BucketFs), shared, slot).await;
+            }
             (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
                 let peer = HttpRemoteEndpoint::Tcp { address, tls: None, certificate: None };
                 let connection =
@@ -128,14 +135,14 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    tls: &ClientListenerTlsConfig,
+    (tls, scope): (&ClientListenerTlsConfig, HttpEndpointScope),
     shared: Arc<ApiServerSharedState>,
     slot: ConnectionPermit,
 ) {
     let has_permit = matches!(slot, ConnectionPermit::Client(_));
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
-        arrival = accept_tls_connection(stream, address, tls, &shared, has_permit) => arrival,
+        arrival = accept_tls_connection(stream, address, (tls, scope), &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
         (Ok(TlsHandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {

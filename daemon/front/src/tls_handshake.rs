@@ -99,7 +99,7 @@ pub trait PeerAcceptor: Send + Sync + 'static {
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    tls: &ClientListenerTlsConfig,
+    (tls, scope): (&ClientListenerTlsConfig, HttpEndpointScope),
     shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
 ) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
@@ -120,7 +120,7 @@ pub async fn accept_tls_connection(
         // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
         // The resulting `no_application_protocol` alert tells the peer that this port accepts no
         // peers.
-        match shared.peers.get() {
+        match shared.peers.get().filter(|_| scope == HttpEndpointScope::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
                 return Ok(TlsHandshakeOutcome::Peer);
@@ -129,7 +129,7 @@ pub async fn accept_tls_connection(
             _ => {}
         }
         let _permit = shared.admission.acquire_handshake(address.ip()).await;
-        complete_handshake(hello, address, tls)
+        complete_handshake(hello, address, tls, scope)
             .await
             .map(|secured| TlsHandshakeOutcome::Client(Box::new(secured)))
     };
@@ -147,8 +147,9 @@ async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &ClientListenerTlsConfig,
+    scope: HttpEndpointScope,
 ) -> Result<TlsConnection, ApiTlsHandshakeError> {
-    let joins = offers_alpn(&hello, ALPN_JOIN);
+    let joins = scope == HttpEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
     let stream =
         hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
@@ -161,7 +162,7 @@ async fn complete_handshake(
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
             HttpEndpointScope::Join
         }
-        _ => HttpEndpointScope::Rpc,
+        _ => scope,
     };
     let certificate = session
         .peer_certificates()

@@ -3,10 +3,15 @@
 use crate::job_definition::Job;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::RequiredRights;
-use tiebeam_core::{State, feature_level};
+use tiebeam_core::{State, bucket_files, feature_level};
 
 /// Every public job, sorted by name.
 pub static JOBS: &[&Job] = &[
+    &crate::files::bucket_jobs::ADD,
+    &crate::files::bucket_jobs::DELETE,
+    &crate::files::bucket_jobs::MODIFY,
+    &crate::files::bucketfs_jobs::INFO,
+    &crate::files::bucketfs_jobs::LIST,
     &crate::certificates::cert_info::JOB,
     &crate::certificates::cert_update::JOB,
     &crate::jobs::clock_accept::JOB,
@@ -74,6 +79,10 @@ pub static JOBS: &[&Job] = &[
     &crate::feeds::feed_remove::JOB,
     &crate::feeds::feed_set::JOB,
     &crate::feeds::feed_test::JOB,
+    &crate::files::file_delete::JOB,
+    &crate::files::file_lookup::GET,
+    &crate::files::file_lookup::LIST,
+    &crate::files::file_put::JOB,
     &crate::firmware::firmware_flash::JOB,
     &crate::firmware::firmware_full_update::JOB,
     &crate::firmware::firmware_image_delete::JOB,
@@ -184,9 +193,16 @@ pub fn find_job_at_level(name: &str, level: u32) -> Option<&'static Job> {
 pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
+    let path = declaration.bucket_param.and_then(|name| params.get(name)?.as_str());
+    let bucket = path.map(bucket_files::bucket_of);
+    // Whoever can put a plug-in's archive can run programs, so only administrators may.
+    let is_for_administrators = bucket == Some(bucket_files::PLUGIN_BUCKET);
+    let groups =
+        if is_for_administrators { JobDeclaration::READ.groups } else { declaration.groups };
     RequiredRights {
         users: owned(declaration.users),
-        groups: owned(declaration.groups),
+        groups: owned(groups),
+        bucket: bucket.map(str::to_owned),
         self_user: self_user.map(str::to_owned),
         everyone: declaration.everyone,
         scope: None,

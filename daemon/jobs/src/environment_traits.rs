@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tiebeam_core::bucket_files::FileContent;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::device_action::DeviceCommandFlags;
@@ -237,6 +238,8 @@ pub trait World: Send + Sync {
     fn devices(&self) -> &dyn DeviceAccess;
     /// Access to the databases' statuses and failover state.
     fn databases(&self) -> &dyn DatabaseAccess;
+    /// Access to the bytes of the buckets' files.
+    fn files(&self) -> &dyn FileAccess;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
@@ -426,4 +429,17 @@ pub trait DatabaseAccess: Send + Sync {
 
     /// Cancels the backup job with this sequence number, in the name of `user`.
     fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
+}
+
+/// The bytes of the buckets' files, which State does not hold.
+pub trait FileAccess: Send + Sync {
+    /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
+    fn store_on_majority(
+        &self,
+        bytes: Vec<u8>,
+    ) -> BoxFuture<'static, Result<FileContent, JobError>>;
+    /// Whether the master has no copy of this file, and got none from the nodes that answer.
+    fn is_missing(&self, path: &str) -> bool;
+    /// The port of the master's `files.listen`.
+    fn bucketfs_port(&self) -> Option<u16>;
 }

@@ -7,18 +7,8 @@
 use tiebeam_proto::RpcError;
 
 /// Exact reserved names, sorted for binary search.
-const NAMES: [&str; 10] = [
-    "file_delete",
-    "file_get",
-    "file_list",
-    "file_put",
-    "plugin_add",
-    "plugin_list",
-    "plugin_remove",
-    "token_issue",
-    "token_list",
-    "token_revoke",
-];
+const NAMES: [&str; 6] =
+    ["plugin_add", "plugin_list", "plugin_remove", "token_issue", "token_list", "token_revoke"];
 
 /// Retired job names, each with the job that replaces it. Current job names use the word `node`
 /// only for a cluster member, and `device` for a managed machine.
@@ -48,8 +38,11 @@ const FAMILIES: [&str; 5] = [
 
 /// ConfD's jobs that Tiebeam does not have, each with a hint. A name that ends with `_` is a
 /// prefix, and the first match counts.
-const UNSUPPORTED: [(&str, &str); 19] = [
+const UNSUPPORTED: [(&str, &str); 22] = [
     ("affinity_reset", "use node_modify"),
+    ("bucketfs_add", ONE_BUCKETFS),
+    ("bucketfs_delete", ONE_BUCKETFS),
+    ("bucketfs_modify", ONE_BUCKETFS),
     ("conn_get_remote_nid", "use node_list"),
     ("db_backup_delete_unusable", "the next backup removes unfinished ones"),
     ("db_configure_kerberos", "databases take passwords only"),
@@ -69,6 +62,7 @@ const UNSUPPORTED: [(&str, &str); 19] = [
     ("st_", VOLUME_IS_DIRECTORY),
     ("update_system", "install the package, then use node_restart"),
 ];
+const ONE_BUCKETFS: &str = "there is only bfsdefault, and each node's files.listen sets its port";
 const USE_RESERVES: &str = "use db_add_reserve_nodes, then db_enlarge or db_suspend_nodes";
 const VOLUME_IS_DIRECTORY: &str =
     "a volume is a directory on a disk of the setting databases.disks";

@@ -310,6 +310,31 @@ impl Authenticator {
         LoginDenied::Credentials
     }
 
+    /// Throttles and audits a login to a bucket, whose password the caller has compared.
+    ///
+    /// # Errors
+    /// The password is wrong, or the source has too many wrong ones in progress.
+    pub async fn conclude_bucket_login(
+        &self,
+        user: &str,
+        credential_revision: u64,
+        is_right: bool,
+        source: &str,
+    ) -> Result<AuthenticatedCaller, LoginDenied> {
+        let network = SourceNetwork::from_source(source);
+        // A wrong password holds its slot during the delay, because no slow hash limits guessing.
+        let slot = LoginThrottleSlotGuard::begin(&self.throttle, user, &network).await;
+        let _slot = slot.ok_or(LoginDenied::Busy)?;
+        if !is_right {
+            return Err(self.reject_after_delay(user, &network, source, Instant::now()).await);
+        }
+        let name = user.to_owned();
+        let account =
+            Account { name, enabled: true, credential_revision, hash: None, userid: None };
+        self.audit_login_once(&account, &AuthMethod::Basic, source);
+        Ok(new_login(account, AuthMethod::Basic).caller)
+    }
+
     async fn login_by_token(
         &self,
         token: &str,

@@ -1,5 +1,5 @@
 //! The background loops of every node: publishing, retention, certificates, membership, replication
-//! of outputs and images, events, feeds and health.
+//! of outputs and files, events, feeds and health.
 
 pub mod certificates;
 pub mod clock_and_edit_notices;
@@ -7,9 +7,9 @@ pub mod clock_and_problem_events;
 pub mod cluster_yaml;
 pub mod database_agents;
 pub mod disk_space_monitor;
+pub mod file_replication;
 pub mod health;
 pub mod history_retention;
-pub mod image_replication;
 mod leadership_events;
 mod manual_edit_diff;
 pub mod membership;

@@ -13,6 +13,7 @@ mod forwarded_call_registry;
 pub mod master_succession;
 pub mod open_snapshot_files;
 pub mod peer;
+pub mod peer_download;
 pub mod peer_rpc;
 pub mod pending_snapshot_offer;
 mod progress_report;
@@ -162,7 +163,7 @@ impl Drop for MemberWaitCountGuard {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

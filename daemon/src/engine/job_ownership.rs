@@ -33,6 +33,9 @@ impl Engine {
         if let Some(first) = state.first_jobs.get(user) {
             return *first;
         }
+        if tiebeam_core::bucket_files::bucket_of_login(user).is_some() {
+            return 0;
+        }
         let Some(revision) = account_creation_revision(&state.config, user) else {
             return u64::MAX;
         };

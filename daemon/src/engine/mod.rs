@@ -6,6 +6,7 @@
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
 pub mod cluster_yaml_revision;
+pub mod config_secrets;
 pub mod database_statuses;
 pub mod event_subscriptions;
 pub mod history_scan;
@@ -14,6 +15,7 @@ pub mod inflight_locks;
 pub mod job_ownership;
 pub mod login_codes;
 pub mod login_validity;
+pub mod pending_files;
 pub mod postgres_process;
 pub mod probe_process;
 pub mod propose_to_master;
@@ -76,8 +78,10 @@ pub struct Engine {
     /// The child process that polls devices.
     pub probe: probe_process::DeviceProbeProcessHandle,
     pub database_statuses: database_statuses::DatabaseStatusTable,
-    /// This member's firmware files.
-    pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
+    /// This member's firmware images and bucket files.
+    pub file_store: Arc<tiebeamd_store::file_store::FileStore>,
+    /// The bucket files for which this member has work to do.
+    pub pending_files: pending_files::PendingFileTable,
     /// The last errors of the background work that this master is retrying.
     pub retry_errors: retry_errors::LastErrorByTask,
     /// One-time codes for console logins and downloads.

@@ -1,14 +1,14 @@
 //! Starts `tiebeamd postgres`, the child process that runs as the databases' system user.
 
 use super::Engine;
-use serde::de::DeserializeOwned;
+use super::config_secrets::open_secret;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
+use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_core::{State, config_tree};
 use tiebeam_databases::backup_requests::BackupStore;
 use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
@@ -25,17 +25,6 @@ pub fn postgres_command(program: &Path, mode: &str) -> Command {
     command.env("MIMALLOC_PURGE_DELAY", "0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     command
-}
-
-/// Decrypts the secret at these path segments, and parses it.
-fn open_secret<T: DeserializeOwned>(
-    engine: &Engine,
-    state: &State,
-    segments: &[&str],
-) -> Option<T> {
-    let sealed = state.config.get_by_segments(segments)?.to_sealed_value();
-    let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;
-    serde_json::from_slice(plain.expose()).ok()
 }
 
 /// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched

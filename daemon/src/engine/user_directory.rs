@@ -42,7 +42,8 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
 }
 
 fn load_account(state: &State, name: &str) -> Option<Account> {
-    let credential_revision = state.user_entry_revision(name)?;
+    // A bucket's login has a revision too, but no certificate or token may stand for it.
+    let credential_revision = state.user_entry_revision(name).filter(|_| is_user_name(name))?;
     let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);
     Some(Account {

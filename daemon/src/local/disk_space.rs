@@ -38,6 +38,10 @@ struct DiskReserveState {
     failed_size: Option<u64>,
 }
 
+fn free_bytes_min(total_bytes: u64, disk: &FreeDiskSpaceSettings) -> u64 {
+    disk.free_bytes_min.0.max(total_bytes / 100 * u64::from(disk.free_percent_min))
+}
+
 impl DiskSpaceMonitor {
     /// Creates the monitor for a data directory, without measuring yet.
     pub fn new(data: &Path) -> DiskSpaceMonitor {
@@ -65,7 +69,7 @@ impl DiskSpaceMonitor {
     fn apply_measurement(&self, free: u64, all: u64, disk: &FreeDiskSpaceSettings) -> bool {
         self.free_bytes.store(free, Ordering::Relaxed);
         self.total_bytes.store(all, Ordering::Relaxed);
-        let bound = disk.free_bytes_min.0.max(all / 100 * u64::from(disk.free_percent_min));
+        let bound = free_bytes_min(all, disk);
         let enough = free >= bound;
         if self.enough.swap(enough, Ordering::Relaxed) != enough {
             tracing::warn!(free_bytes = free, bound_bytes = bound, enough, "room on the disk");
@@ -85,6 +89,15 @@ impl DiskSpaceMonitor {
         }
         self.reserve_bytes.store(state.reserve.bytes(), Ordering::Relaxed);
         just_released
+    }
+
+    /// Whether the disk of `folder` keeps its minimum of free space with `bytes` more. It measures
+    /// anew, because a transfer can fill a disk between two regular measurements.
+    pub fn has_room_for(&self, folder: &Path, bytes: u64, disk: &FreeDiskSpaceSettings) -> bool {
+        let Ok(room) = rustix::fs::statvfs(folder) else { return self.has_enough_space() };
+        let free = room.f_bavail.saturating_mul(room.f_frsize);
+        let all = room.f_blocks.saturating_mul(room.f_frsize);
+        free >= bytes.saturating_add(free_bytes_min(all, disk))
     }
 
     /// Whether there is enough space to accept new jobs that write.

@@ -13,6 +13,7 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 /// Parameters up to this estimated size count towards no byte limit, because the limit on the
 /// number of jobs already bounds their total.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
+const REMEDIES_FOR_A_FULL_DISK: [&str; 3] = ["bucket_delete", "file_delete", "master_change"];
 
 /// Checks the limits that apply to every recorded job.
 ///
@@ -33,8 +34,8 @@ fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError
         return Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is full")
             .hint("make room; reads with `volatile` go on, for they leave no record"));
     }
-    let is_master_change = call.declaration.name == "master_change";
-    if call.declaration.kind == Kind::Read || is_master_change || engine.space.has_enough_space() {
+    let is_remedy = REMEDIES_FOR_A_FULL_DISK.contains(&call.declaration.name);
+    if call.declaration.kind == Kind::Read || is_remedy || engine.space.has_enough_space() {
         return Ok(());
     }
     Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is nearly full")

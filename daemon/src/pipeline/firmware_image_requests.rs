@@ -1,6 +1,6 @@
 //! Handles a job's requests to a node's store of firmware images.
 
-use crate::background::image_replication::{self, with_image_store};
+use crate::background::file_replication::{images, with_file_store};
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::{Engine, probe_process};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use tiebeam_devices::firmware::image_store_protocol::{
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
-use tiebeamd_store::firmware_images::ImageTransferMarkerKind;
+use tiebeamd_store::file_store::ImageTransferMarkerKind;
 use tokio::io::AsyncWriteExt;
 
 /// Sends a request to a member's image store.
@@ -64,7 +64,7 @@ pub async fn handle_image_request(
             import_images(engine, *import).await.map(|loaded| json!(loaded))
         }
         FirmwareImageStoreRequest::Keep(file) => {
-            image_replication::ensure_local_copy(engine, &file).await.and(Ok(json!(serves)))
+            images::ensure_local_copy(engine, &file).await.and(Ok(json!(serves)))
         }
         FirmwareImageStoreRequest::Locate(bmc) => {
             address_for_bmc(engine, &bmc).await.map(|address| json!(address))
@@ -94,14 +94,14 @@ async fn query_or_close_transfer(
     closes: bool,
 ) -> io::Result<ImageDownloadCompleteness> {
     let name = transfer_mark_name(engine, attempt);
-    with_image_store(engine, move |image_store| {
+    with_file_store(engine, move |file_store| {
         if closes {
-            image_store.write_transfer_mark(&name, ImageTransferMarkerKind::Closed)?;
+            file_store.write_transfer_mark(&name, ImageTransferMarkerKind::Closed)?;
         }
         Ok(
             match (
-                image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Asked)?,
-                image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Whole)?,
+                file_store.has_transfer_mark(&name, ImageTransferMarkerKind::Asked)?,
+                file_store.has_transfer_mark(&name, ImageTransferMarkerKind::Whole)?,
             ) {
                 (_, true) => ImageDownloadCompleteness::Whole,
                 (true, _) => ImageDownloadCompleteness::Part,
@@ -136,7 +136,7 @@ async fn import_images(
 ) -> io::Result<FirmwareImportResult> {
     super::probe_dispatch::decrypt_credentials(engine, &mut request.logins).await;
     request.folder.clone_from(&engine.settings.load().images.folder);
-    let inbox = image_replication::new_staging_dir(engine).await?;
+    let inbox = images::new_staging_dir(engine).await?;
     let mut child = probe_process::spawn_probe(
         engine.host.daemon_binary_path(),
         tiebeamd_probe::LOAD,
@@ -148,12 +148,12 @@ async fn import_images(
     let loaded = serde_json::from_slice(&ended.stdout)
         .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
     let loaded: FirmwareImportResult = loaded.map_err(io::Error::other)?;
-    with_image_store(engine, move |image_store| {
+    with_file_store(engine, move |file_store| {
         let digests =
             loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());
         BTreeSet::from_iter(digests)
             .into_iter()
-            .try_for_each(|digest| image_store.commit_staged(&inbox, digest))?;
+            .try_for_each(|digest| file_store.commit_staged(&inbox, digest))?;
         Ok(loaded)
     })
     .await

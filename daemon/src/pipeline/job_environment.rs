@@ -35,7 +35,7 @@ use tiebeam_jobs::environment_traits::{
     DerivedSecret, SealedSecret, SupportArchiveRequest, World, WrittenSupportArchive,
 };
 use tiebeam_jobs::environment_traits::{
-    Clock, ClusterAccess, DatabaseAccess, DeviceAccess, HistoryAccess, SecretsAccess,
+    Clock, ClusterAccess, DatabaseAccess, DeviceAccess, FileAccess, HistoryAccess, SecretsAccess,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
@@ -83,11 +83,12 @@ pub struct LiveJobHandle {
 pub struct JobWorld {
     pub(super) engine: Arc<Engine>,
     facts: JobNonceAndLiveJob,
+    pub(super) is_dry_run: bool,
 }
 
 impl JobWorld {
     pub fn new(engine: Arc<Engine>, facts: JobNonceAndLiveJob) -> JobWorld {
-        JobWorld { engine, facts }
+        JobWorld { engine, facts, is_dry_run: false }
     }
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
@@ -144,6 +145,10 @@ impl World for JobWorld {
     }
 
     fn devices(&self) -> &dyn DeviceAccess {
+        self
+    }
+
+    fn files(&self) -> &dyn FileAccess {
         self
     }
 

@@ -23,8 +23,9 @@ pub async fn run_job_function(
     facts: JobNonceAndLiveJob,
     dry_run: bool,
 ) -> JobPlan {
-    let world = Arc::new(JobWorld::new(engine.clone(), facts));
-    let run = Run::new(user.to_owned(), params.clone(), state, world);
+    let mut world = JobWorld::new(engine.clone(), facts);
+    world.is_dry_run = dry_run;
+    let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
     for warning in tiebeam_core::job_call_validation::non_string_warnings(&job.declaration, params)
     {
         run.warn(warning);

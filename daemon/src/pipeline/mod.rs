@@ -9,6 +9,7 @@ pub mod command_agent;
 pub mod daemon_restart_request;
 pub mod database_requests;
 pub mod device_request_deadline;
+mod file_access;
 pub mod firmware_image_requests;
 pub mod job_environment;
 pub mod job_function;

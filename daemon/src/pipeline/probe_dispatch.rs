@@ -97,9 +97,9 @@ pub async fn prepare_device_action_command(
         act.grant = Some(authorize_program(engine, program));
     }
     if let DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Upload(upload)) = &mut act.to {
-        let image_store = engine.image_store.clone();
+        let file_store = engine.file_store.clone();
         let digest = upload.file.sha256.clone();
-        let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
+        let checked = tokio::task::spawn_blocking(move || file_store.verified_path(&digest)).await;
         upload.copy = checked.ok().flatten();
     }
     let program = engine.host.daemon_binary_path().to_string_lossy();

@@ -29,6 +29,7 @@ use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
+use tiebeamd_front::bucket_request::FILES_PROTOCOL;
 use tiebeamd_front::service_trait::{RequestSource, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
@@ -65,6 +66,9 @@ pub async fn start_job_by_name(
 ) -> Result<StartedJob, RpcError> {
     let key = kwargs.request_id.clone();
     let started = match find_job_definition(engine, name) {
+        Ok(_) if name == "file_put" && call.facts.protocol == FILES_PROTOCOL => {
+            start_job(engine, call, &tiebeam_jobs::FILE_UPLOAD, kwargs).await
+        }
         Ok(job) => start_job(engine, call, job, kwargs).await,
         Err(error) => Err(error),
     };

@@ -3,11 +3,12 @@
 
 use crate::background::certificates::{renewal, served_certificate};
 use crate::background::database_agents;
+use crate::background::file_replication::{bucket_scan, bucket_sync, images, sweep};
 use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
     clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
-    image_replication, notification_feeds, observation_sender, output_replication,
+    notification_feeds, observation_sender, output_replication,
 };
 use crate::controllers::{self, database_failover};
 use crate::engine::Engine;
@@ -58,7 +59,10 @@ pub fn spawn_background_loops(
         ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
         ("output-repair", output_replication::blob_repair::run_blob_repair(engine.clone()).boxed()),
-        ("image-repair", image_replication::run_image_replication(engine.clone()).boxed()),
+        ("image-repair", images::run_image_replication(engine.clone()).boxed()),
+        ("bucket-sync", bucket_sync::run_bucket_sync(engine.clone()).boxed()),
+        ("bucket-scan", bucket_scan::run_bucket_scan(engine.clone()).boxed()),
+        ("file-sweep", sweep::run_file_sweep(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
         (
             "certificate-reload",

@@ -8,6 +8,7 @@ mod admin_client;
 mod database;
 mod demo;
 mod node_process;
+mod settings_sections;
 mod simulator;
 
 use crate::local::ca;
@@ -354,6 +355,7 @@ impl DevCluster {
         let data = self.data_folder(id);
         Identity::read(&data).map_err(DevClusterError::Identity)?;
         database::add_disk(&self.folder.path, id, &data)?;
+        settings_sections::add_files_folder(&self.folder.path, id, &data)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;
         }

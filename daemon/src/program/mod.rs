@@ -7,6 +7,7 @@
 
 mod background_tasks;
 pub mod backup;
+mod bucketfs_listener;
 pub mod check;
 pub mod damaged_mode;
 pub mod dev;

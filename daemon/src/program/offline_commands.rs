@@ -60,6 +60,9 @@ pub struct BackupArguments {
     /// File whose first line is a passphrase; includes the keys, encrypted with it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
+    /// Include the files of all buckets (default: only their list, and the plug-ins)
+    #[arg(long)]
+    files: bool,
 }
 
 /// Create a new one-node cluster from a backup; other nodes join it afterwards
@@ -162,8 +165,9 @@ pub fn backup_main(args: BackupArguments) -> ExitCode {
 
 fn run_backup(args: BackupArguments) -> Result<(), Error> {
     hardening::harden_process()?;
-    let BackupArguments { data, to, passphrase_file } = args;
-    let options = BackupOptions { data: absolute_path(&data)?, to, passphrase_file };
+    let BackupArguments { data, to, passphrase_file, files } = args;
+    let options =
+        BackupOptions { data: absolute_path(&data)?, to, passphrase_file, with_files: files };
     let created = backup::create_backup(&options)?;
     let manifest = &created.manifest;
     println!("cluster {} as of index {}, {}", manifest.cluster, manifest.index, manifest.made);
@@ -175,6 +179,9 @@ fn run_backup(args: BackupArguments) -> Result<(), Error> {
     match manifest.keys {
         true => println!("the keys are in it, under the passphrase: keep that elsewhere"),
         false => println!("no key is in it: restore it with --without-secrets only"),
+    }
+    if created.files_left_out > 0 {
+        println!("files of buckets that are left out: {}; see --files", created.files_left_out);
     }
     if created.left_out > 0 {
         println!(
@@ -218,6 +225,12 @@ fn run_restore(args: RestoreArguments) -> Result<(), Error> {
         "{} records, the chain is unbroken; ids and revisions go on at {}; job {}.{} says it",
         state.chain.index, state.revision, options.node_id, state.last_job
     );
+    let store = tiebeamd_store::file_store::FileStore::new(&options.data);
+    let lacking =
+        state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());
+    if let count @ 1.. = lacking.count() {
+        println!("files of buckets that the backup only lists: {count}; upload or delete them");
+    }
     let which =
         if restored.new_ca { "new CA certificate, for all clients" } else { "CA certificate" };
     println!("{which}: {}", restored.ca_file.display());

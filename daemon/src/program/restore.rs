@@ -40,6 +40,9 @@ use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{HistoryError, HistoryOptions, RunningHistory, verify_segments};
 
+const UNPACKED_FOLDERS: [&str; 3] =
+    [archive_format::HISTORY, archive_format::BLOBS, archive_format::FILES];
+
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// The path of the backup file.
@@ -181,7 +184,7 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     };
     let (keys, new_ca) =
         write_keys_and_certificates(data, &backup, opened, (&identity, &settings))?;
-    unpack_history_and_outputs(data, &backup)?;
+    unpack_folders(data, &backup)?;
     let new = build_restored_incarnation(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
     let new_records = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
@@ -300,20 +303,20 @@ fn write_keys_and_certificates(
     Ok((keys, new_ca))
 }
 
-/// Extracts the history files and the command outputs into the data directory.
-fn unpack_history_and_outputs(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
-    for folder in ["history", "blobs"] {
+/// Extracts the history, the command outputs and the buckets' files into the data directory.
+fn unpack_folders(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
+    for folder in UNPACKED_FOLDERS {
         durable_file::ensure_dir(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
     }
     backup.for_each_entry(&mut |name, reader| {
-        if !name.starts_with(archive_format::HISTORY) && !name.starts_with(archive_format::BLOBS) {
+        if !UNPACKED_FOLDERS.iter().any(|folder| name.starts_with(folder)) {
             return Ok(());
         }
         // Opening the backup has verified that no entry name escapes its directory.
         let path = data.join(name);
         write_file(&path, reader).map_err(|error| RestoreError::Unpack(path, error))
     })?;
-    for folder in ["history", "blobs"] {
+    for folder in UNPACKED_FOLDERS {
         durable_file::sync_folder(&data.join(folder)).map_err(RestoreError::Write)?;
     }
     Ok(())

@@ -6,6 +6,7 @@
 //! syncs, and exits with 0.
 
 use crate::background::certificates::served_certificate;
+use crate::background::file_replication::bucket_scan;
 use crate::background::membership::membership_loop;
 use crate::background::observation_sender;
 use crate::cluster::master_succession;
@@ -18,6 +19,7 @@ use crate::local::settings::Settings;
 use crate::local::wall_clock::wall_now;
 use crate::pipeline::leadership_transfer;
 use crate::program::background_tasks;
+use crate::program::bucketfs_listener::BucketFsListener;
 use crate::program::damaged_mode::DamagedNodeService;
 use crate::program::node_error::DaemonRunError;
 use crate::program::startup;
@@ -95,6 +97,7 @@ async fn serve_until_shutdown(
         node => node?,
     };
     let engine = node.engine.clone();
+    bucket_scan::remove_unfinished_transfers(&engine);
     if node.alone {
         wait_until_elected(&engine).await?;
         if let Err(error) = ensure_raft_log_is_complete(&engine).await {
@@ -119,6 +122,8 @@ async fn serve_until_shutdown(
     let settings = engine.settings.load_full();
     start_firmware_server(&engine).await?;
     let listening = start_listeners(&engine.data, &settings, &engine.tls, &front).await?;
+    let bucketfs = BucketFsListener::default();
+    bucketfs.follow_settings(&engine, &front)?;
     record_startup_event(&engine);
     background_tasks::spawn_background_loops(&engine, &node.raft, ssl_revision);
     notify_systemd("READY=1");
@@ -136,11 +141,10 @@ async fn serve_until_shutdown(
         applied = engine.applied.state().applied,
         "ready"
     );
-    signals.wait_for_shutdown(|| reload_settings(&engine, &flags)).await;
+    signals.wait_for_shutdown(|| reload_settings(&engine, &flags, &bucketfs, &front)).await;
     announce_stop(&engine);
-    for one in &listening {
-        one.close();
-    }
+    listening.iter().for_each(ListenerHandle::close);
+    bucketfs.close();
     // Transfer leadership while the peers are still connected. In-flight calls need the peer
     // connections to learn their results from the log.
     transfer_leadership(&engine).await;
@@ -401,7 +405,12 @@ impl DaemonSignals {
     }
 }
 
-fn reload_settings(engine: &Engine, flags: &[(&str, String)]) {
+fn reload_settings(
+    engine: &Engine,
+    flags: &[(&str, String)],
+    bucketfs: &BucketFsListener,
+    front: &ApiServer,
+) {
     let new = match Settings::load(&engine.data, std::env::vars_os(), flags) {
         Ok(new) => new,
         Err(error) => {
@@ -414,6 +423,9 @@ fn reload_settings(engine: &Engine, flags: &[(&str, String)]) {
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
+    if let Err(error) = bucketfs.follow_settings(engine, front) {
+        tracing::error!(error = %report::chain(&error), "files.listen stays as it was");
+    }
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");
 }
 

@@ -175,7 +175,8 @@ impl DaemonStartupBuilder {
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
-            image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
+            file_store: Arc::new(tiebeamd_store::file_store::FileStore::new(&data)),
+            pending_files: Default::default(),
             codes: Default::default(),
             database_statuses: Default::default(),
             retry_errors: Default::default(),

@@ -17,6 +17,7 @@ use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeamd_front::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
 use tiebeamd_front::service_trait::{
     API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, JoinCall, LoginError,
     MasterHostAndName, MasterLocation, RequestCredentials, RequestSource, RpcCallContext,
@@ -209,6 +210,14 @@ impl DaemonApiService for ClientRpcService {
 
     fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
         Box::pin(handler::handle_join(self.0.clone(), call))
+    }
+
+    fn handle_bucket_request<'a>(
+        &self,
+        request: BucketRequest,
+        body: &'a mut UploadBody,
+    ) -> BoxFuture<'a, Result<BucketReply, BucketError>> {
+        Box::pin(super::buckets::handle_request(self.0.clone(), request, body))
     }
 
     fn master(&self) -> Option<MasterHostAndName> {

@@ -1,12 +1,12 @@
 //! The plain HTTP server on `images.listen`. It serves a firmware image to a BMC only while the
 //! update job's transfer attempt is in progress.
 
-use crate::background::image_replication::with_image_store;
+use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
 use crate::pipeline::firmware_image_requests::transfer_mark_name;
 use bytes::Bytes;
 use futures_util::stream;
-use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
+use http::header::RANGE;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, StreamBody};
@@ -23,7 +23,8 @@ use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareDownloadUrlParts, ImageTransferId, LOAD_S,
 };
 use tiebeam_proto::limits::HEAD_READ;
-use tiebeamd_store::firmware_images::ImageTransferMarkerKind;
+use tiebeamd_front::byte_range::DownloadHead;
+use tiebeamd_store::file_store::ImageTransferMarkerKind;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -92,17 +93,6 @@ async fn resolve_image_url(
     Some((transfer_mark_name(engine, attempt), offer.file))
 }
 
-/// Parses a `Range` header with a single range. Other forms are ignored, as HTTP allows.
-fn parse_range(header: &str, bytes: u64) -> Option<Range<u64>> {
-    Some(match header.strip_prefix("bytes=")?.split_once('-')? {
-        ("", last) => bytes.saturating_sub(last.parse().ok()?)..bytes,
-        (first, "") => first.parse().ok()?..bytes,
-        (first, last) => {
-            first.parse().ok()?..last.parse::<u64>().ok()?.saturating_add(1).min(bytes)
-        }
-    })
-}
-
 async fn handle_image_download(
     engine: Arc<Engine>,
     request: Request<Incoming>,
@@ -114,24 +104,15 @@ async fn handle_image_download(
     let Some((attempt, file)) = resolve_image_url(&engine, request.uri().path()).await else {
         return head.status(StatusCode::NOT_FOUND).body(Body::default());
     };
-    let bytes = file.bytes;
-    let wanted = request.headers().get(RANGE);
-    let (head, range) = match wanted.and_then(|header| parse_range(header.to_str().ok()?, bytes)) {
-        None => (head, 0..bytes),
-        Some(range) if range.is_empty() => {
-            let head = head.status(StatusCode::RANGE_NOT_SATISFIABLE);
-            return head.header(CONTENT_RANGE, format!("bytes */{bytes}")).body(Body::default());
-        }
-        Some(range) => {
-            let content_range = format!("bytes {}-{}/{bytes}", range.start, range.end - 1);
-            (head.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, content_range), range)
-        }
+    let DownloadHead { status, headers, range } =
+        DownloadHead::for_range(request.headers().get(RANGE), file.bytes);
+    let body = match request.method() == Method::HEAD || range.is_empty() {
+        true => Body::default(),
+        false => stream_image(engine, attempt, file, range).await,
     };
-    let head = head.header(CONTENT_LENGTH, range.end - range.start).header(ACCEPT_RANGES, "bytes");
-    let is_head = request.method() == Method::HEAD;
-    let body =
-        if is_head { Body::default() } else { stream_image(engine, attempt, file, range).await };
-    head.header(CONTENT_TYPE, "application/octet-stream").body(body)
+    let mut response = head.status(status).body(body)?;
+    *response.headers_mut() = headers;
+    Ok(response)
 }
 
 /// Streams a range of the image. A transfer that has begun outlives its job, so that a cancel does
@@ -152,13 +133,13 @@ async fn stream_image(
             if at == end {
                 return Ok(None);
             }
-            let piece = with_image_store(&engine, move |image_store| {
-                let piece = image_store.read_chunk(&file.sha256, at, next - at)?;
+            let piece = with_file_store(&engine, move |file_store| {
+                let piece = file_store.read_chunk(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
                     .then_some(ImageTransferMarkerKind::Whole)
                     .or((at == start).then_some(ImageTransferMarkerKind::Asked));
-                mark.map_or(Ok(()), |mark| image_store.write_transfer_mark(&attempt, mark))?;
-                if image_store.has_transfer_mark(&attempt, ImageTransferMarkerKind::Closed)? {
+                mark.map_or(Ok(()), |mark| file_store.write_transfer_mark(&attempt, mark))?;
+                if file_store.has_transfer_mark(&attempt, ImageTransferMarkerKind::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {
                     Ok(piece)

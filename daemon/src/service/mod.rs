@@ -5,11 +5,13 @@
 //! master, `joining` admits a new node, and `masterless_what_happened` runs the `what_happened` job
 //! while there is no master.
 
+mod buckets;
 pub mod client_service;
 mod console_sessions;
 pub mod firmware_image_server;
 pub mod forward_to_master;
 pub mod joining;
 pub mod masterless_what_happened;
+mod peer_file_requests;
 pub mod peer_handler;
 pub mod rpc_methods;

@@ -4,7 +4,8 @@
 //! made a forwarded call, but grants the peer no other authority. A peer may submit only proposals
 //! that report its own results and observations.
 
-use crate::background::image_replication;
+use super::peer_file_requests;
+use crate::background::file_replication::fetch::{FILE_ROUTE, IMAGE_ROUTE};
 use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerId, PeerMessageHandler};
 use crate::cluster::stop_notice::PeerShutdownNotice;
@@ -112,14 +113,14 @@ impl PeerMessageHandler for PeerHandler {
     }
 }
 
-fn plain_response(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
+pub(super) fn plain_response(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
     let body = Full::new(body.into()).map_err(|never| match never {}).boxed();
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer
 }
 
-fn error_response(status: StatusCode, why: &'static str) -> PeerResponse {
+pub(super) fn error_response(status: StatusCode, why: &'static str) -> PeerResponse {
     plain_response(status, why.as_bytes())
 }
 
@@ -173,7 +174,15 @@ async fn route_peer_request(
             plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
         }
         (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
-        (&Method::GET, ["image", digest, at]) => serve_image_chunk(&engine, digest, at).await,
+        (&Method::GET, ["image", digest, at]) => {
+            peer_file_requests::serve_chunk(&engine, IMAGE_ROUTE, digest, at).await
+        }
+        (&Method::GET, ["file", digest, at]) => {
+            peer_file_requests::serve_chunk(&engine, FILE_ROUTE, digest, at).await
+        }
+        (&Method::GET, ["ping"]) => plain_response(StatusCode::OK, Bytes::new()),
+        (&Method::POST, ["file-store"]) => peer_file_requests::store(engine, from, &body).await,
+        (&Method::POST, ["file-copy"]) => peer_file_requests::make_copy(&engine, &body).await,
         (&Method::GET, ["time-left", job, key]) => {
             serve_device_request_deadline(&engine, job, key).await
         }
@@ -529,19 +538,6 @@ async fn handle_image_request(engine: &Engine, from: PeerId, body: &[u8]) -> Pee
         )
         .to_string(),
     )
-}
-
-async fn serve_image_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResponse {
-    let digest = digest.to_owned();
-    let at = at.parse().unwrap_or(u64::MAX);
-    match image_replication::with_image_store(engine, move |image_store| {
-        image_store.read_chunk(&digest, at, image_replication::PIECE_BYTES)
-    })
-    .await
-    {
-        Ok(piece) => plain_response(StatusCode::OK, piece),
-        Err(_) => error_response(StatusCode::NOT_FOUND, "that image is not here"),
-    }
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub struct AppliedStatePublisher {
     due: watch::Sender<u64>,
     /// Counts changes to the fields that `watch_cluster_changes` watches.
     cluster: watch::Sender<u64>,
+    /// Counts the changes of the buckets and their files.
+    files: watch::Sender<u64>,
     /// Counts changes that may affect running jobs, or indeterminate jobs that still hold locks.
     running: watch::Sender<u64>,
     /// Whether any job was running, or held locks for an indeterminate outcome, at the last
@@ -79,6 +81,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn has_same_buckets_and_files(one: &State, other: &State) -> bool {
+    let revision = |state: &State| {
+        let section = state.config.get_by_segments(&[tiebeam_core::bucket_files::SECTION]);
+        section.map(|section| section.revision())
+    };
+    one.files.ptr_eq(&other.files) && revision(one) == revision(other)
+}
+
 impl AppliedStatePublisher {
     /// Creates the publisher with its initial State.
     pub fn new(state: State) -> AppliedStatePublisher {
@@ -89,6 +99,7 @@ impl AppliedStatePublisher {
             applied: watch::Sender::new(applied),
             due: watch::Sender::new(0),
             cluster: watch::Sender::new(0),
+            files: watch::Sender::new(0),
             running: watch::Sender::new(0),
             had_running: AtomicBool::new(true),
             listener: OnceLock::new(),
@@ -126,6 +137,9 @@ impl AppliedStatePublisher {
         self.applied.send_replace(applied);
         if !has_same_watched_cluster_state(&before, &self.state.load()) {
             self.cluster.send_modify(|count| *count += 1);
+        }
+        if !has_same_buckets_and_files(&before, &self.state.load()) {
+            self.files.send_modify(|count| *count += 1);
         }
     }
 
@@ -170,6 +184,10 @@ impl AppliedStatePublisher {
     /// Subscribes to the notifications that new work may be due, which `notify_work_due` sends.
     pub fn watch_due_work(&self) -> watch::Receiver<u64> {
         self.due.subscribe()
+    }
+
+    pub fn watch_file_changes(&self) -> watch::Receiver<u64> {
+        self.files.subscribe()
     }
 
     /// Subscribes to changes of the applied log index.

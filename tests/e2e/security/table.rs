@@ -112,7 +112,12 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 141] = [
+const JOBS: [(&str, JobAccess); 150] = [
+    ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
+    ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
+    ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
+    ("bucketfs_info", JobAccess::OrGroups(&["exabfsadm"])),
+    ("bucketfs_list", JobAccess::OrGroups(&["exabfsadm"])),
     ("cert_info", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),
@@ -180,6 +185,10 @@ const JOBS: [(&str, JobAccess); 141] = [
     ("feed_remove", JobAccess::Administrators),
     ("feed_set", JobAccess::Administrators),
     ("feed_test", JobAccess::Administrators),
+    ("file_delete", JobAccess::OrGroups(&["exabfsadm"])),
+    ("file_get", JobAccess::OrGroups(&["exabfsadm"])),
+    ("file_list", JobAccess::OrGroups(&["exabfsadm"])),
+    ("file_put", JobAccess::OrGroups(&["exabfsadm"])),
     ("firmware_flash", JobAccess::Administrators),
     ("firmware_full_update", JobAccess::Administrators),
     ("firmware_image_delete", JobAccess::Administrators),

@@ -7,7 +7,7 @@ use super::{StatusRows, assert_fields, assert_mentions, set_device, set_power, t
 use crate::e2e::security::canaries::search::Haystack;
 use serde_json::{Value, json};
 use std::path::Path;
-use tiebeam_proto::{Kind, RpcError};
+use tiebeam_proto::{ErrorCode, Kind};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 
@@ -21,7 +21,7 @@ fn acts(devices: &str) -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
+fn a_dry_run_of_any_act_sends_nothing() {
     let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
     let dry = |job: &str, params: &Value| {
@@ -35,10 +35,14 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
     let of_firmware = ["firmware_image_load", "firmware_update"];
     for declared in all.filter(|declared| !of_firmware.contains(&declared.name)) {
         if declared.kind == Kind::Act && previews.iter().all(|(job, _)| *job != declared.name) {
-            let refusal = dry(declared.name, &declared.example_values()[0]);
-            let message = format!("{} has no dry run", declared.name);
-            let expected = RpcError { message, ..RpcError::not_in_this_version("dry_run") };
-            assert_fields(&refusal, expected.to_json());
+            // An example that names a database or node which this cluster lacks makes no job.
+            let answer = dry(declared.name, &declared.example_values()[0]);
+            match answer.get("result_jobid") {
+                Some(job) => assert_fields(&school.record(job), json!({"commands": []})),
+                None => {
+                    assert_fields(&answer, json!({"code": ErrorCode::InvalidParameter.number()}))
+                }
+            }
         }
     }
     assert_outcome(&dry("device_hold", &json!({"devices": "t1", "why": "on loan"})), "OK");

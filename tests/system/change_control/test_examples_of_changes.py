@@ -77,6 +77,15 @@ def test_users_and_groups(examples, cluster):
     change_each(examples, "user_modify user_delete")
 
 
+@covers("bucket_add", "bucket_modify", "file_put", "file_delete", "bucket_delete")
+def test_buckets_and_files(examples, cluster):
+    change_each(examples, "bucket_add bucket_modify")
+    examples.observe = lambda: cluster.output("file_list", path="models")
+    change_each(examples, "file_put file_delete")
+    examples.observe = lambda: None
+    examples.change("bucket_delete")
+
+
 @covers("schedule_add", "schedule_pause", "schedule_resume", "schedule_remove")
 def test_schedules(examples):
     change_each(examples, "schedule_add schedule_pause schedule_resume schedule_remove")

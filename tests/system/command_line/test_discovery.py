@@ -83,5 +83,3 @@ def test_a_terminal_has_plain_words_and_a_pipe_the_values(demo):
     assert "compared: newer" in piped(demo, status)
     assert "columns:" not in demo.run("tiebeam device_list")[1]
     assert "name FAILED" not in demo.run("tiebeam config get app/nothing")[1]
-    refusal = demo.run("tiebeam exec command_run argv: /usr/bin/uptime --dry-run")[1]
-    assert "command_run has no dry run" in refusal

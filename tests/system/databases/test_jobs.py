@@ -150,7 +150,7 @@ def test_a_database_that_cannot_start_leaves_nothing(site, cluster):
 @pytest.mark.parametrize(
     ("job", "hint"),
     [
-        ("db_snapshot_create", "pg_dump"),
+        ("db_snapshot_create", "db_backup_start"),
         ("db_configure_kerberos", "passwords only"),
         ("st_volume_enlarge", "databases.disks"),
         ("object_volume_add", "databases.disks"),

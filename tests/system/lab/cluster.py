@@ -255,10 +255,13 @@ class Cluster:
         first.start()
         self.client = self.connect()
         for node in others:
-            token = self.output("node_token")["token"]
-            node.create("join", "--master", first.address, "--token", "-", stdin=token)
-            node.start()
+            self.join(node)
         wait_for("all voters", lambda: len(self.voters()) >= min(3, len(self.nodes)))
+
+    def join(self, node):
+        token = self.output("node_token")["token"]
+        node.create("join", "--master", self.master().address, "--token", "-", stdin=token)
+        node.start()
 
     def voters(self):
         members = self.output("cluster_info")["members"]

@@ -17,6 +17,8 @@ class Shell:
     def __init__(self, variables, terminal=False):
         self.variables = {"TERM": "xterm", "NO_COLOR": "1"} | variables
         self.terminal = terminal
+        # The bytes of the last command, with the lines that were overwritten.
+        self.printed = b""
 
     def __call__(self, line, status=0, typed=None, **variables):
         """Both outputs of a command that must end with this status.
@@ -54,6 +56,7 @@ class Shell:
         finally:
             process.kill()
             os.close(reading)
+        self.printed = printed
         # A slow job has a line of progress, which is overwritten.
         lines = printed.decode().replace("\r\n", "\n").split("\n")
         lines = [line.rpartition("\r")[2] for line in lines]

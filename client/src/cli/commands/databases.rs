@@ -2,6 +2,7 @@
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
+use crate::cli::output::byte_counts::format_bytes;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
@@ -82,14 +83,6 @@ impl From<DatabaseInfoOutput> for DatabaseListRow {
             problems: info.problems,
             last_backup: info.last_backup,
         }
-    }
-}
-
-fn format_bytes(bytes: u64) -> String {
-    let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.into_iter().find(|(_, size)| bytes >= *size) {
-        Some((unit, size)) => format!("{} {unit}", bytes / size),
-        None => format!("{bytes} B"),
     }
 }
 

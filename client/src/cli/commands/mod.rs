@@ -1,5 +1,6 @@
 //! The table of subcommands, and the dispatch to them. Each subcommand has a file in this folder.
 
+pub mod bucket;
 pub mod cancel;
 pub mod completion;
 pub mod config;
@@ -55,7 +56,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 28] = [
+pub static COMMANDS: [SubcommandEntry; 29] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
@@ -75,6 +76,7 @@ pub static COMMANDS: [SubcommandEntry; 28] = [
     subcommand_entry::<config::ConfigCommand>(),
     subcommand_entry::<status::ClusterStatusCommand>(),
     subcommand_entry::<databases::DatabasesCommand>(),
+    subcommand_entry::<bucket::BucketCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<console::OpenConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),

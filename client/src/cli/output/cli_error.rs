@@ -68,7 +68,7 @@ impl CliError {
 
     /// Whether the reader of the output has closed the pipe, which needs no message.
     pub fn is_broken_pipe(&self) -> bool {
-        matches!(self, CliError::Terminal { source, .. }
+        matches!(self, CliError::Terminal { source, .. } | CliError::Call(Error::Write(source))
             if source.kind() == std::io::ErrorKind::BrokenPipe)
     }
 

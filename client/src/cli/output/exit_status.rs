@@ -54,7 +54,12 @@ impl CliExitStatus {
             | Error::Redirect { .. }
             | Error::Status { .. }
             | Error::Answer { .. } => CliExitStatus::Unreachable,
-            Error::RpcUnknown { .. } | Error::EventGap { .. } => CliExitStatus::JobFailed,
+            Error::Transfer { status: 400 | 413, .. } => CliExitStatus::Usage,
+            Error::Transfer { status: 503, .. } => CliExitStatus::Unreachable,
+            Error::RpcUnknown { .. }
+            | Error::EventGap { .. }
+            | Error::Transfer { .. }
+            | Error::Write(_) => CliExitStatus::JobFailed,
             Error::NoMaster { .. }
             | Error::AnswerLost { .. }
             | Error::Login { .. }

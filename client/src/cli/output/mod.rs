@@ -2,6 +2,7 @@
 //!
 //! This module is the lowest layer of the command line. It imports none of its sibling modules.
 
+pub mod byte_counts;
 pub mod child_jobs;
 pub mod cli_error;
 pub mod config_diff;

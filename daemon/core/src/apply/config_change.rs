@@ -1,6 +1,7 @@
 //! Applies the configuration change that a job has planned. The job's reads are checked for
 //! staleness, and its writes become the next config revision.
 
+use crate::bucket_files::{self, FileChange};
 use crate::clock_and_edit_notices::SuspectClockOffsets;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
@@ -30,6 +31,7 @@ pub(crate) struct EvaluatedPlanWrites {
     pub accounts: CreatedAndDeletedUsers,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
+    pub file_change: Option<FileChange>,
 }
 
 impl EvaluatedPlanWrites {
@@ -85,6 +87,7 @@ impl State {
             permits: self.permits.clone(),
             accounts: CreatedAndDeletedUsers::default(),
             resolved: None,
+            file_change: None,
         }
     }
 
@@ -106,6 +109,10 @@ impl State {
         drop_orphan_credentials(pending);
         if self.feature_level >= feature_level::ACCOUNTS {
             purge_deleted_accounts(&self.config, pending);
+        }
+        if pending.changes.iter().any(|change| change.path.starts_with(bucket_files::SECTION)) {
+            self.check_removed_buckets(&pending.config, pending.file_change.as_ref())
+                .map_err(|why| ConfigViolation { at: bucket_files::SECTION.to_owned(), why })?;
         }
         config_validation::validate_config(
             &pending.config,
@@ -181,7 +188,21 @@ impl State {
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
+            PlannedStateWrite::File { change } => self.evaluate_file_change(change, pending)?,
         }
+        Ok(())
+    }
+
+    fn evaluate_file_change(
+        &self,
+        change: &FileChange,
+        pending: &mut EvaluatedPlanWrites,
+    ) -> Result<(), ConfigViolation> {
+        if let FileChange::Put { path, content } = change {
+            self.check_file_put(path, content.bytes)
+                .map_err(|why| ConfigViolation { at: path.clone(), why: why.to_string() })?;
+        }
+        pending.file_change = Some(change.clone());
         Ok(())
     }
 

@@ -172,6 +172,9 @@ impl State {
             self.apply_job_controls(&mut job, pending.as_ref());
         }
         let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
+        if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
+            self.apply_file_change(change, &job.record.job);
+        }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;

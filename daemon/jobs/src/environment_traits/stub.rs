@@ -18,6 +18,7 @@ impl StubHistory for DefaultWorldStub {}
 impl StubCluster for DefaultWorldStub {}
 impl StubDevices for DefaultWorldStub {}
 impl StubDatabases for DefaultWorldStub {}
+impl StubFiles for DefaultWorldStub {}
 
 fn not_provided_error(method: &str) -> JobError {
     JobError::Failed(format!("this test does not provide `{method}`"))
@@ -57,6 +58,7 @@ stub! {
     fn cluster(&self) -> &dyn ClusterAccess { &DefaultWorldStub }
     fn devices(&self) -> &dyn DeviceAccess { &DefaultWorldStub }
     fn databases(&self) -> &dyn DatabaseAccess { &DefaultWorldStub }
+    fn files(&self) -> &dyn FileAccess { &DefaultWorldStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
@@ -201,4 +203,13 @@ stub! {
     fn propose_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("propose_step")) })
     }
+}
+
+stub! {
+    StubFiles for FileAccess;
+    fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileContent, JobError>> {
+        Box::pin(async { Err(not_provided_error("store_on_majority")) })
+    }
+    fn is_missing(&self, path: &str) -> bool { false }
+    fn bucketfs_port(&self) -> Option<u16> { None }
 }

@@ -2,6 +2,7 @@
 
 mod config_path_timeline;
 mod database_timeline;
+mod file_timeline;
 pub mod history_verify;
 mod job_timeline;
 mod live_job_summary;

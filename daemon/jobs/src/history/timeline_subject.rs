@@ -1,6 +1,7 @@
 //! The parameter `about` of `what_happened`: a path, a node, a device, a database, a user or a job.
 
 use super::database_timeline::is_job_on_database;
+use super::file_timeline::is_job_on_file;
 use super::reader::RecordQuery;
 use super::user_timeline;
 use super::what_happened_context::TimelineRequest;
@@ -20,6 +21,7 @@ pub(super) enum TimelineSubject {
     Node(u32),
     Device(String),
     Database(String),
+    File(String),
     User(String),
     Job(String),
 }
@@ -34,6 +36,7 @@ impl TimelineSubject {
             Some(("user", name)) => Ok(TimelineSubject::User(name.to_owned())),
             Some(("device", name)) => Ok(TimelineSubject::Device(name.to_owned())),
             Some(("database", name)) => Ok(TimelineSubject::Database(name.to_owned())),
+            Some(("file", path)) => Ok(TimelineSubject::File(path.to_owned())),
             Some(("job", id)) => Ok(TimelineSubject::Job(id.to_owned())),
             Some(("node", name)) => {
                 resolve_node(question, name).map(TimelineSubject::Node).ok_or_else(|| {
@@ -100,6 +103,9 @@ impl TimelineSubject {
             }
             TimelineSubject::Database(database) => {
                 is_job_on_database(&Seen::read(&canonical::of_sorted(record)), database)
+            }
+            TimelineSubject::File(path) => {
+                is_job_on_file(&Seen::read(&canonical::of_sorted(record)), path)
             }
             TimelineSubject::Node(node) => {
                 aim.is_some_and(|aim| aim.member == Some(*node))

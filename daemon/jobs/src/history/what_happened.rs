@@ -1,5 +1,6 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
+use super::file_timeline;
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_subject::TimelineSubject;
 use super::what_happened_context::{TimelineReport, TimelineRequest};
@@ -30,7 +31,7 @@ pub(crate) static JOB: Job = Job {
             who, what, text, job, reason, count, log, record}`. Successful reads are not \
             listed. `about` is a path (`app/web`), a node, a device, a database, a user or a \
             job id. If a name is ambiguous, write `user:eve`, `node:n12`, `device:n12`, \
-            `database:shop` or `path:app`. \
+            `database:shop` or `path:app`. A bucket or a file is `file:BUCKET[/PATH]`. \
             Without `since`, the job covers the last hour or, for a path, the entire \
             history. It reads at most 200,000 records, and reports if there are more. If a \
             time was corrected, `off_s` says how far ahead the clock was. Users who may not \
@@ -104,6 +105,9 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
         TimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
         TimelineSubject::Device(device) => {
             build_device_timeline(question, device, !live.is_empty())?
+        }
+        TimelineSubject::File(path) => {
+            file_timeline::build_file_timeline(question, path, !live.is_empty())?
         }
         TimelineSubject::Database(name) => {
             let visible_database =

@@ -198,6 +198,7 @@ fn right_check_applies_the_same_rules_as_a_real_call() {
     let unknown = cluster.admission_error("right_check", json!({"job": "nonsense"}));
     assert_eq!(unknown.field.as_deref(), Some("job"));
     let expected = RequiredRights {
+        bucket: None,
         scope: None,
         users: vec!["root".into()],
         self_user: Some("alice".into()),

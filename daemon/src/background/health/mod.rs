@@ -3,6 +3,7 @@
 mod address_mismatch;
 mod database_metrics;
 pub mod database_problems;
+mod file_problems;
 pub mod prometheus_metrics;
 pub mod support_archive;
 
@@ -215,6 +216,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         .into_iter()
         .for_each(|text| add("address", text));
     database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
+    file_problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));

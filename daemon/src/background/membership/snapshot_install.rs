@@ -9,13 +9,11 @@
 //! good pieces again.
 
 use crate::cluster::ClusterHandle;
-use crate::cluster::peer_rpc::{self, PeerRpcError};
+use crate::cluster::peer_download::{DownloadError, PeerFile};
+use crate::cluster::peer_rpc::PeerRpcError;
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::exit_fatally;
 use crate::state::raft_thread::RaftThreadMessage;
-use bytes::Bytes;
-use std::io::{Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -24,6 +22,7 @@ use tiebeam_proto::report;
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, CHUNK_BYTES};
+use tiebeamd_store::incoming_file::IncomingFile;
 use tokio_util::sync::CancellationToken;
 
 /// Pause after a fetch that failed.
@@ -85,15 +84,19 @@ pub async fn fetch_snapshots(
     stop: CancellationToken,
 ) {
     let mut stall = SnapshotDownloadStall::default();
+    let mut partial = None;
     loop {
         let Some(position) = cluster.snapshot_offers.current() else {
             stall = SnapshotDownloadStall::default();
+            partial = None;
             tokio::select! {
                 () = cluster.snapshot_offers.changed.notified() => continue,
                 () = stop.cancelled() => return,
             }
         };
-        let pause = match download_snapshot(&cluster, &data, position, &mut stall).await {
+        let pause = match download_snapshot(&cluster, &data, position, &mut stall, &mut partial)
+            .await
+        {
             Ok(state) => {
                 tracing::info!(index = position.index, "a snapshot is here");
                 cluster.snapshot_offers.clear(position);
@@ -134,62 +137,67 @@ pub async fn fetch_snapshots(
     }
 }
 
-/// Removes partial downloads of other snapshots, which an interrupted run may have left behind.
-fn remove_stale_downloads(folder: &Path, wanted: &Path) {
+/// Removes the partial downloads that an interrupted run has left behind.
+fn remove_stale_downloads(folder: &Path) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let is_part = entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX);
-        if is_part && entry.path() != wanted {
+        if entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX) {
             // A leftover only wastes space, and the next fetch tries to delete it again.
             let _ = std::fs::remove_file(entry.path());
         }
     }
 }
 
+/// `partial` holds the bytes of a download that can be resumed.
 async fn download_snapshot(
     cluster: &Arc<ClusterHandle>,
     data: &Path,
     position: LogPosition,
     stall: &mut SnapshotDownloadStall,
+    partial: &mut Option<IncomingFile>,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
-    let partial = data.join(&name);
-    remove_stale_downloads(&data.join(SNAPSHOT_FOLDER), &partial);
-    let write_failed = |error| {
-        // Delete the partial file, because the disk may be full.
-        let _ = std::fs::remove_file(&partial);
-        SnapshotInstallError::Write(partial.clone(), error)
+    let path = data.join(&name);
+    let write_failed = |error| SnapshotInstallError::Write(path.clone(), error);
+    let file = match partial.take().filter(|file| file.path() == path) {
+        Some(file) => file,
+        None => {
+            remove_stale_downloads(&data.join(SNAPSHOT_FOLDER));
+            IncomingFile::create(path.clone()).map_err(write_failed)?
+        }
     };
-    let mut file = std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(&partial)
-        .map_err(write_failed)?;
-    let mut at = file.seek(SeekFrom::End(0)).map_err(write_failed)?;
-    loop {
-        if cluster.snapshot_offers.current() != Some(position) {
-            // The leader has offered a newer snapshot, so delete the partial download.
-            let _ = std::fs::remove_file(&partial);
+    let wanted = PeerFile {
+        member: None,
+        path: format!("/snapshot/{}", position.index),
+        chunk_bytes: CHUNK_BYTES,
+        bytes_max: u64::MAX,
+        sha256: None,
+        pause: BETWEEN_PIECES,
+    };
+    let resumed_at = file.bytes();
+    let is_offered = || cluster.snapshot_offers.current() == Some(position);
+    let file = match cluster.download(&wanted, file, is_offered).await {
+        Ok(file) => file,
+        Err(DownloadError::Remote { source, partial: file }) => {
+            if file.bytes() > resumed_at {
+                *stall = SnapshotDownloadStall::default();
+            }
+            *partial = Some(*file);
+            return Err(SnapshotInstallError::Remote(source));
+        }
+        Err(DownloadError::Write(error)) => return Err(write_failed(error)),
+        Err(DownloadError::Stopped | DownloadError::Damaged) => {
             return Err(SnapshotInstallError::Superseded);
         }
-        let piece = request_snapshot_chunk(cluster, position, at).await;
-        let piece = piece.map_err(SnapshotInstallError::Remote)?;
-        *stall = SnapshotDownloadStall::default();
-        file.write_all(&piece).map_err(write_failed)?;
-        at += piece.len() as u64;
-        if piece.len() < CHUNK_BYTES {
-            break;
-        }
-        tokio::time::sleep(BETWEEN_PIECES).await;
-    }
-    file.sync_all().map_err(write_failed)?;
-    drop(file);
+    };
     let data = data.to_owned();
-    let put = tokio::task::spawn_blocking(move || verify_and_install(&data, &name, position)).await;
-    put.unwrap_or(Err(SnapshotInstallError::Superseded))
+    let install = move || {
+        file.sync().map_err(|error| SnapshotInstallError::Write(path, error))?;
+        verify_and_install(&data, &name, position)
+    };
+    tokio::task::spawn_blocking(install).await.unwrap_or(Err(SnapshotInstallError::Superseded))
 }
 
-/// Verifies the downloaded file and renames it to its final name. An invalid file is deleted.
+/// Verifies the downloaded file and renames it to its final name.
 fn verify_and_install(
     data: &Path,
     name: &str,
@@ -206,28 +214,12 @@ fn verify_and_install(
     });
     let state = verified.map_err(SnapshotInstallError::Damaged).and_then(|whole| {
         tiebeam_core::state_snapshot::decode(&whole.body).map_err(SnapshotInstallError::State)
-    });
-    let state = state.inspect_err(|_| {
-        // Delete the invalid file, so that the next attempt starts anew.
-        let _ = std::fs::remove_file(data.join(name));
     })?;
     let path = snapshot::snapshot_path(SNAPSHOT_FOLDER, position.index);
     let moved = std::fs::rename(data.join(name), data.join(&path))
         .and_then(|()| std::fs::File::open(data.join(SNAPSHOT_FOLDER))?.sync_all());
     moved.map_err(|error| SnapshotInstallError::Write(data.join(path), error))?;
     Ok(state)
-}
-
-/// Requests a piece of the snapshot file at `position`, starting at byte `at`. The last piece is
-/// shorter than a chunk.
-async fn request_snapshot_chunk(
-    cluster: &ClusterHandle,
-    position: LogPosition,
-    at: u64,
-) -> Result<Bytes, PeerRpcError> {
-    cluster
-        .get_from_any_peer(format!("/snapshot/{}/{at}", position.index), peer_rpc::RESPONSE_TIMEOUT)
-        .await
 }
 
 #[cfg(test)]
@@ -256,14 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn partial_downloads_of_other_snapshots_are_removed() {
+    fn partial_downloads_of_an_earlier_run_are_removed() {
         let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
         let path = |name: &str| folder.path().join(name);
         let names = ["fetched-1", "fetched-2", "snap-1"];
         names.iter().for_each(|name| std::fs::write(path(name), b"x").expect("written"));
-        remove_stale_downloads(folder.path(), &path("fetched-2"));
-        assert_eq!(names.map(|name| path(name).exists()), [false, true, true]);
-        remove_stale_downloads(&path("none"), &path("fetched-2"));
+        remove_stale_downloads(folder.path());
+        assert_eq!(names.map(|name| path(name).exists()), [false, false, true]);
+        remove_stale_downloads(&path("none"));
     }
 
     #[test]

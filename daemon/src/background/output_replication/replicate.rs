@@ -6,6 +6,7 @@
 //! and `repair` creates the missing copies later.
 
 use crate::cluster::ClusterHandle;
+use crate::cluster::peer_download::{DownloadError, PeerFile};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use tiebeam_proto::canonical;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tiebeamd_store::blobs::job_references::{JobsReferencingBlob, NAMED_MAX};
-use tiebeamd_store::blobs::{BlobError, PIECE_BYTES, is_digest};
+use tiebeamd_store::blobs::{BYTES_MAX, BlobError, PIECE_BYTES, is_digest};
 use tokio::time::Instant;
 
 /// Number of members that hold a blob, including the one that ran the command.
@@ -41,9 +42,8 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 pub enum BlobFetchError {
     #[error("there is too little room on the disk")]
     DiskFull,
-    /// The request to the holder failed.
-    #[error("the node did not send it")]
-    Remote(#[source] PeerRpcError),
+    #[error(transparent)]
+    Download(DownloadError),
     /// The blob cannot be stored.
     #[error("it cannot be stored")]
     Blob(#[source] BlobError),
@@ -227,23 +227,27 @@ async fn download_blob(
     digest: &str,
     refs: &JobsReferencingBlob,
 ) -> Result<(), BlobFetchError> {
-    let mut incoming = engine.host.blobs().begin_receive(digest).map_err(BlobFetchError::Blob)?;
-    loop {
-        // Check the free disk space before each chunk, because other writers may have used it up
-        // since the download began.
-        if !engine.space.has_enough_space() {
-            return Err(BlobFetchError::DiskFull);
-        }
-        let piece =
-            request_blob_piece(&engine.cluster, from, digest, incoming.received_bytes()).await;
-        let piece = piece.map_err(BlobFetchError::Remote)?;
-        incoming.append_chunk(&piece).map_err(BlobFetchError::Blob)?;
-        if piece.len() < PIECE_BYTES {
-            break;
-        }
-    }
+    let blobs = engine.host.blobs().clone();
+    let incoming = blobs.begin_receive().map_err(BlobFetchError::Blob)?;
+    let wanted = PeerFile {
+        member: Some(from),
+        path: format!("/blob/{digest}"),
+        chunk_bytes: PIECE_BYTES,
+        bytes_max: BYTES_MAX,
+        sha256: Some(digest),
+        pause: Duration::ZERO,
+    };
+    // The free space is checked before each chunk, because other writers may use it up meanwhile.
+    let downloaded = engine.cluster.download(&wanted, incoming, || engine.space.has_enough_space());
+    let incoming = downloaded.await.map_err(|error| match error {
+        DownloadError::Stopped => BlobFetchError::DiskFull,
+        other => BlobFetchError::Download(other),
+    })?;
     let refs = refs.clone();
-    let finished = tokio::task::spawn_blocking(move || incoming.verify_and_commit(&refs)).await;
+    let digest = digest.to_owned();
+    let finished =
+        tokio::task::spawn_blocking(move || blobs.verify_and_commit(incoming, &digest, &refs))
+            .await;
     finished.unwrap_or(Err(BlobError::InvalidDigest)).map_err(BlobFetchError::Blob)
 }
 

@@ -123,6 +123,21 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         &["The only directory on this machine from which firmware_image_load may read."],
     ),
     define_setting_key(
+        "files.folder",
+        NodeSettingSyntax::Optional,
+        true,
+        &[
+            "The directory in which this node keeps a copy of each bucket, for its programs. It",
+            "must be outside the data directory. Under systemd the default is /var/cache/tiebeam.",
+        ],
+    ),
+    define_setting_key(
+        "files.listen",
+        NodeSettingSyntax::Optional,
+        true,
+        &["ADDRESS:PORT of a second TLS port, which serves only the buckets to BucketFS clients."],
+    ),
+    define_setting_key(
         "databases.disks",
         NodeSettingSyntax::Map,
         false,

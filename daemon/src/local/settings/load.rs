@@ -23,6 +23,8 @@ pub const PREFIX: &str = "TIEBEAMD_";
 /// The variable that `tiebeamd dev` sets for its nodes. It selects the development defaults for
 /// `exec`.
 pub const DEV: &str = "TIEBEAMD_DEV";
+/// systemd sets this variable for a unit with `CacheDirectory=`.
+const CACHE_DIRECTORY: &str = "CACHE_DIRECTORY";
 /// Largest settings file in bytes: the commented one has under 8 KiB.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
@@ -96,6 +98,11 @@ impl Settings {
         };
         let mut settings = parse_settings(&path, &text)?;
         for (name, value) in environment {
+            if name == CACHE_DIRECTORY {
+                let first = std::env::split_paths(&value).next().filter(|path| path.is_absolute());
+                settings.files.folder = settings.files.folder.or(first);
+                continue;
+            }
             if name == DEV {
                 if !has_section(&text, "exec") {
                     settings.exec = ExecSettings::dev_defaults();
@@ -116,6 +123,10 @@ impl Settings {
             settings = settings.with_override(key, value, path)?;
         }
         settings.validate()?;
+        if settings.files.folder.as_ref().is_some_and(|folder| folder.starts_with(data)) {
+            let reason = "it must be outside the data directory, which other users cannot enter";
+            return Err(SettingsError::Value { key: "files.folder", reason });
+        }
         Ok(settings)
     }
 

@@ -39,6 +39,8 @@ pub struct Settings {
     pub console: WebConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
     pub images: ImageSettings,
+    /// The copies of the buckets' files, and the port for BucketFS clients.
+    pub files: FileSettings,
     /// The disks, user and programs of database instances.
     pub databases: DatabaseNodeSettings,
     /// The policy for the programs that jobs may run on this node.
@@ -231,6 +233,16 @@ pub struct ImageSettings {
     pub folder: Option<std::path::PathBuf>,
 }
 
+/// The settings file's section `files`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct FileSettings {
+    /// The directory in which programs on this machine find the buckets.
+    pub folder: Option<std::path::PathBuf>,
+    /// The TLS port for BucketFS clients.
+    pub listen: Option<SocketAddr>,
+}
+
 /// The settings file's section `console`: the web console.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -257,6 +269,7 @@ impl Default for Settings {
             metrics: MetricsSettings::default(),
             console: WebConsoleSettings::default(),
             images: ImageSettings::default(),
+            files: FileSettings::default(),
             databases: DatabaseNodeSettings::default(),
             exec: ExecSettings::default(),
             log: LoggingSettings::default(),
@@ -399,6 +412,8 @@ impl Settings {
             ((1..=28_800).contains(&self.console.idle_s), "console.idle_s", "1 to 28800"),
             (self.images.listen.is_none_or(|at| at.port() != 0), "images.listen", "give the port"),
             (self.images.folder.iter().all(|at| at.is_absolute()), "images.folder", "not absolute"),
+            (self.files.folder.iter().all(|at| at.is_absolute()), "files.folder", "not absolute"),
+            (self.files.listen.is_none_or(|at| at.port() != 0), "files.listen", "give the port"),
             (
                 databases.disks.values().all(|at| at.is_absolute()),
                 "databases.disks",

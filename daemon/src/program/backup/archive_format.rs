@@ -29,6 +29,8 @@ pub const KEYS: &str = "keys.sealed";
 pub const HISTORY: &str = "history/";
 /// The prefix of command outputs, which are named by their digests.
 pub const BLOBS: &str = "blobs/";
+/// The prefix of the buckets' files, which are named by their digests.
+pub const FILES: &str = "images/";
 /// The name of the manifest, which is the archive's last entry.
 const MANIFEST: &str = "manifest.json";
 /// The size limit of a manifest. It needs about 100 bytes per entry, and one entry per 64 MiB of
@@ -412,7 +414,7 @@ fn is_valid_entry_name(name: &str) -> bool {
         let stem = file.strip_suffix(".seg").or_else(|| file.strip_suffix(".idx"));
         return stem.is_some_and(digits);
     }
-    if let Some(blob) = name.strip_prefix(BLOBS) {
+    if let Some(blob) = name.strip_prefix(BLOBS).or(name.strip_prefix(FILES)) {
         return is_hex(blob);
     }
     [STATE, RECORDS, CA, KEYS].contains(&name)

@@ -23,11 +23,15 @@ use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
 use archive_format::{BackupFileError, BackupManifest, BackupWriter};
 use key_encryption::BackupKeyEncryptionError;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
+use tiebeam_core::bucket_files::{PLUGIN_BUCKET, bucket_of};
 use tiebeam_proto::chain;
+use tiebeamd_store::blobs::is_digest;
+use tiebeamd_store::file_store::FileStore;
 use tiebeamd_store::history::backup_files::{self, HistoryBackupFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
@@ -46,6 +50,8 @@ pub struct BackupOptions {
     pub to: PathBuf,
     /// A file with the passphrase. Without it, the backup contains no keys.
     pub passphrase_file: Option<PathBuf>,
+    /// Whether to include the files of all buckets, and not only the plug-ins.
+    pub with_files: bool,
 }
 
 /// The reason why a backup failed.
@@ -81,6 +87,10 @@ pub enum BackupError {
     /// An output of a command cannot be read.
     #[error("{} cannot be read", .0.display())]
     Blob(PathBuf, #[source] std::io::Error),
+    #[error(
+        "this node has no intact copy of {0}: back up another node, or upload or delete that file"
+    )]
+    MissingFile(String),
     /// The file cannot be written.
     #[error("there is no backup")]
     File(#[source] BackupFileError),
@@ -96,6 +106,8 @@ pub struct BackupReport {
     pub bytes: u64,
     /// The number of log entries that were omitted because they were not known to be committed.
     pub left_out: u64,
+    /// The number of bucket files that are listed in the backup, but whose bytes are not in it.
+    pub files_left_out: usize,
 }
 
 /// State at one index, with the matching history files.
@@ -135,6 +147,7 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     }
     add(writer.add_bytes(archive_format::RECORDS, &lines))?;
     add_command_outputs(data, &mut writer)?;
+    let files_left_out = add_bucket_files(options, state, &mut writer)?;
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(BackupError::Certificate)?;
     add(writer.add_bytes(archive_format::CA, ca.as_bytes()))?;
     if let Some(passphrase) = &passphrase {
@@ -142,7 +155,7 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     }
     let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
-    Ok(BackupReport { manifest, digest, bytes, left_out })
+    Ok(BackupReport { manifest, digest, bytes, left_out, files_left_out })
 }
 
 /// Encrypts the keys with the passphrase. The keys are read after State, so they include every key
@@ -284,6 +297,29 @@ fn add_command_outputs(data: &Path, writer: &mut BackupWriter) -> Result<(), Bac
     Ok(())
 }
 
-fn is_digest(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+/// Adds the bytes of the buckets' files, and returns the number of files that are left out.
+fn add_bucket_files(
+    options: &BackupOptions,
+    state: &State,
+    writer: &mut BackupWriter,
+) -> Result<usize, BackupError> {
+    let store = FileStore::new(&options.data);
+    let mut added = BTreeSet::new();
+    for (path, file) in &state.files {
+        let is_wanted = options.with_files || bucket_of(path) == PLUGIN_BUCKET;
+        if !is_wanted || added.contains(&file.sha256) {
+            continue;
+        }
+        let digest = file.sha256.to_string();
+        let content = match store.open(&digest).ok().filter(|_| store.has_intact_file(&digest)) {
+            Some(content) => content,
+            None if options.with_files => return Err(BackupError::MissingFile(path.to_string())),
+            // A lost plug-in must not prevent the backup of the configuration.
+            None => continue,
+        };
+        let name = format!("{}{digest}", archive_format::FILES);
+        writer.add_reader(&name, content, file.bytes).map_err(BackupError::File)?;
+        added.insert(file.sha256);
+    }
+    Ok(state.files.values().filter(|file| !added.contains(&file.sha256)).count())
 }

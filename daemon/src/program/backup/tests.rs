@@ -85,6 +85,7 @@ async fn a_backup_can_be_restored_on_another_node() {
     let file = scratch.path().join("backup.tar");
     let data = scratch.path().join("data");
     let request = BackupOptions {
+        with_files: false,
         data: folder.path().to_owned(),
         to: file.clone(),
         passphrase_file: Some(words.clone()),
@@ -136,7 +137,12 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
     append_log_entries(data, encode_config_changes(&state, 100, 5), 2);
     let old = read_state(data);
     let file = scratch.path().join("backup.tar");
-    let request = BackupOptions { data: data.to_owned(), to: file.clone(), passphrase_file: None };
+    let request = BackupOptions {
+        with_files: false,
+        data: data.to_owned(),
+        to: file.clone(),
+        passphrase_file: None,
+    };
     let made = create_backup(&request).unwrap();
     assert!(!made.manifest.keys);
     let to = scratch.path().join("data");
@@ -157,8 +163,12 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
     let folder = node_with_history().await;
     let scratch = ScratchFolder::new();
     let file = scratch.path().join("backup.tar");
-    let request =
-        BackupOptions { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
+    let request = BackupOptions {
+        with_files: false,
+        data: folder.path().to_owned(),
+        to: file.clone(),
+        passphrase_file: None,
+    };
     create_backup(&request).unwrap();
     let bytes = std::fs::read(&file).unwrap();
     let data = scratch.path().join("data");
@@ -201,8 +211,12 @@ async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
     let segments = folder.path().join("history");
     std::fs::remove_file(segments.join("00000000000000000001.seg")).unwrap();
     let to = folder.path().join("backup.tar");
-    let request =
-        BackupOptions { data: folder.path().to_owned(), to: to.clone(), passphrase_file: None };
+    let request = BackupOptions {
+        with_files: false,
+        data: folder.path().to_owned(),
+        to: to.clone(),
+        passphrase_file: None,
+    };
     let refused = create_backup(&request);
     assert!(matches!(refused, Err(BackupError::IncompleteHistory(_))), "{refused:?}");
     assert!(!to.exists());
@@ -217,7 +231,8 @@ async fn a_slow_backup_does_not_block_daemon_startup() {
     let slow = data.join("blobs").join("cd".repeat(32));
     nix::unistd::mkfifo(&slow, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let to = scratch.path().join("backup.tar");
-    let request = BackupOptions { data: data.clone(), to, passphrase_file: None };
+    let request =
+        BackupOptions { with_files: false, data: data.clone(), to, passphrase_file: None };
     let making = std::thread::spawn(move || {
         create_backup(&request).map(drop).map_err(|error| error.to_string())
     });

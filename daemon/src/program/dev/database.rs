@@ -1,13 +1,12 @@
 //! The databases of `tiebeamd dev`: a disk for each node, `--database`, and the final stop.
 
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
+use super::settings_sections::{allow_traversal, append_section, has_section};
 use super::{DevClusterError, io_error};
 use crate::engine::postgres_process;
 use crate::local::settings::Settings;
 use serde_json::json;
-use std::fs::{self, Permissions};
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::Path;
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation};
 
@@ -29,9 +28,7 @@ pub fn is_postgres_installed(data: &Path) -> bool {
 
 /// Gives a node the disk `disk1`, unless its settings file has a section `databases`.
 pub fn add_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
-    let file = data.join(crate::local::settings::FILE);
-    if fs::read_to_string(&file).is_ok_and(|text| text.lines().any(|l| l.starts_with("databases:")))
-    {
+    if has_section(data, "databases") {
         return Ok(());
     }
     let disks = cluster.join("disks");
@@ -41,19 +38,14 @@ pub fn add_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterEr
     if nix::unistd::Uid::effective().is_root() {
         // PostgreSQL does not run as root, so its user must be able to pass these directories.
         for directory in [cluster, &disks, &disk] {
-            let mode = fs::metadata(directory).map(|found| found.permissions().mode() | 0o011);
-            mode.and_then(|mode| fs::set_permissions(directory, Permissions::from_mode(mode)))
-                .map_err(io_error(format!("change the mode of {}", directory.display())))?;
+            allow_traversal(directory)?;
         }
         let default = DatabaseNodeSettings::default().user;
         if !matches!(nix::unistd::User::from_name(&default), Ok(Some(_))) {
             section["user"] = json!("nobody");
         }
     }
-    let opened = fs::File::options().append(true).create(true).open(&file);
-    opened
-        .and_then(|mut file| writeln!(file, "\ndatabases: {section}"))
-        .map_err(io_error(format!("write {}", file.display())))
+    append_section(data, "databases", &section)
 }
 
 /// Creates and starts the database on all nodes, unless it exists. Its role `admin` has the

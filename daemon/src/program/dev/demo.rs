@@ -1,12 +1,12 @@
 //! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
 //! some history, so that a newcomer can try everything without hardware.
 
+use super::DevClusterError;
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::node_process::DevClusterStopSignals;
+use super::settings_sections::{append_section, has_section};
 use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachinesInfo};
-use super::{DevClusterError, io_error};
 use serde_json::{Value, json};
-use std::io::Write;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use tiebeamd_store::durable_file;
@@ -73,17 +73,12 @@ impl DevDemoEnvironment {
     /// Configures a node to serve firmware images, unless its settings file already has an `images`
     /// section.
     pub fn enable_image_server(&self, id: u32, data: &Path) -> Result<(), DevClusterError> {
-        let file = data.join(crate::local::settings::FILE);
-        let settings = std::fs::read_to_string(&file).unwrap_or_default();
-        if self.simulation.is_none() || settings.lines().any(|line| line.starts_with("images:")) {
+        if self.simulation.is_none() || has_section(data, "images") {
             return Ok(());
         }
         let listen = format!("{}.{}:{IMAGES_PORT}", self.network, 100 + id);
         let images = json!({"listen": listen, "folder": self.directory.join("images")});
-        let opened = std::fs::File::options().append(true).create(true).open(&file);
-        opened
-            .and_then(|mut file| writeln!(file, "\nimages: {images}"))
-            .map_err(io_error(format!("write {}", file.display())))
+        append_section(data, "images", &images)
     }
 
     /// Runs the jobs that create the demo's config values and devices. Marker files keep a restart
@@ -121,6 +116,10 @@ impl DevDemoEnvironment {
 }
 
 async fn add_sample_config(client: &DevClusterAdminClient) -> Result<(), DevAdminCallError> {
+    let bucket = json!({"bucket_name": "site", "public": true});
+    client.run_job_with_reason("bucket_add", bucket, Some("set up the demo")).await?;
+    let page = json!({"path": "site/index.html", "content": "<h1>Shop</h1>\n"});
+    client.run_job_with_reason("file_put", page, Some("set up the demo")).await?;
     let web = json!({"host": "shop.example.org", "port": 80, "workers": 8});
     for (path, value, reason) in [
         ("app/web", web, "first deployment"),

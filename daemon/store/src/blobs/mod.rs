@@ -11,22 +11,18 @@
 //! unreferenced blob, and a blob is not deleted while a new job adds a reference. A blob without a
 //! references file, such as a blob from a backup, is never deleted.
 
-mod fetch_limit;
 pub mod job_references;
 
 use crate::durable_file::{self, DurableFileWriteError};
-use fetch_limit::BlobFetchLimiter;
-pub use fetch_limit::BlobFetchPermit;
+use crate::incoming_file::{IncomingFile, digest_of};
+use crate::keyed_limiter::{KeyedLimiter, KeyedPermit};
 use job_references::JobsReferencingBlob;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_proto::canonical;
 
 /// The size of a chunk that is sent to another node.
 pub const PIECE_BYTES: usize = 1 << 20;
@@ -35,8 +31,9 @@ pub const BYTES_MAX: u64 = 1 << 30;
 /// The suffix of the file that lists a blob's jobs.
 const REFS_SUFFIX: &str = ".jobs";
 
-/// A counter that makes the names of temporary files unique.
-static TEMP_COUNTER: AtomicU64 = AtomicU64::new(0);
+/// Free space is checked between chunks, so the number of concurrent fetches bounds how far they
+/// can overshoot the check.
+const FETCHES_MAX: usize = 2;
 
 /// An error of the blob store.
 #[derive(Debug, thiserror::Error)]
@@ -47,9 +44,6 @@ pub enum BlobError {
     /// The received bytes do not match the digest.
     #[error("what came has another digest: {0}")]
     DigestMismatch(String),
-    /// The blob exceeds the maximum size.
-    #[error("it is longer than {BYTES_MAX} bytes")]
-    TooLong,
     /// The disk failed.
     #[error("cannot {operation} {}", .path.display())]
     Io {
@@ -78,6 +72,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> B
 pub struct BlobStore {
     folder: PathBuf,
     shared: Arc<BlobStoreState>,
+    fetch_limit: Arc<KeyedLimiter>,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +80,6 @@ struct BlobStoreState {
     /// Held while a blob is renamed or deleted, or its references change. Poisoning is harmless,
     /// because the state is in the files and a panic leaves them as a crash would.
     change_lock: Mutex<()>,
-    fetch_limit: BlobFetchLimiter,
     /// The digests of local command outputs that had too few replicas when their command ended.
     under_replicated: Mutex<BTreeSet<String>>,
 }
@@ -99,7 +93,13 @@ impl BlobStore {
     /// Creates the store for `<data>/blobs`. Create only one store per directory and clone it,
     /// because the clones share a lock.
     pub fn new(data: &Path) -> BlobStore {
-        BlobStore { folder: data.join("blobs"), shared: Arc::default() }
+        let fetch_limit = KeyedLimiter::new(FETCHES_MAX);
+        BlobStore { folder: data.join("blobs"), shared: Arc::default(), fetch_limit }
+    }
+
+    /// Waits until this blob is not being fetched, and few others are.
+    pub async fn acquire_fetch_permit(&self, digest: &str) -> KeyedPermit {
+        self.fetch_limit.acquire(digest).await
     }
 
     pub fn folder(&self) -> &Path {
@@ -330,16 +330,8 @@ impl BlobStore {
     /// The disk failed.
     pub fn remove_if_corrupt(&self, digest: &str) -> Result<bool, BlobError> {
         let path = self.blob_path(digest)?;
-        let mut file = File::open(&path).map_err(io_error("open", &path))?;
-        let mut hash = Sha256::new();
-        let mut piece = vec![0; PIECE_BYTES];
-        loop {
-            match file.read(&mut piece).map_err(io_error("read", &path))? {
-                0 => break,
-                read => hash.update(piece.get(..read).unwrap_or_default()),
-            }
-        }
-        if canonical::hex(&hash.finalize()) == digest {
+        let file = File::open(&path).map_err(io_error("open", &path))?;
+        if digest_of(&file).map_err(io_error("read", &path))? == digest {
             return Ok(false);
         }
         let _lock = self.lock_changes();
@@ -356,25 +348,33 @@ impl BlobStore {
         self.sync_directory().map(|()| true)
     }
 
-    /// A unique path for a temporary file.
-    fn temp_path(&self, digest: &str) -> PathBuf {
-        let number = TEMP_COUNTER.fetch_add(1, Ordering::Relaxed);
-        self.folder.join(format!(".{digest}.{}.{number}", std::process::id()))
-    }
-
     /// Begins to receive a blob.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn begin_receive(&self, digest: &str) -> Result<IncomingBlob, BlobError> {
+    pub fn begin_receive(&self) -> Result<IncomingFile, BlobError> {
+        IncomingFile::create_in(&self.folder).map_err(io_error("make a file in", &self.folder))
+    }
+
+    /// Verifies the digest, stores the references, and then gives the blob its final name.
+    ///
+    /// # Errors
+    /// The content does not match the digest, or the disk failed.
+    pub fn verify_and_commit(
+        &self,
+        incoming: IncomingFile,
+        digest: &str,
+        refs: &JobsReferencingBlob,
+    ) -> Result<(), BlobError> {
         let target = self.blob_path(digest)?;
-        let path = self.temp_path(digest);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&path);
-        let file = file.map_err(io_error("make", &path))?;
-        let store = self.clone();
-        let digest = digest.to_owned();
-        Ok(IncomingBlob { store, file, path, target, digest, bytes: 0, hash: Sha256::new() })
+        if incoming.digest() != digest {
+            return Err(BlobError::DigestMismatch(incoming.digest()));
+        }
+        incoming.sync().map_err(io_error("sync", incoming.path()))?;
+        let _lock = self.lock_changes();
+        self.add_refs_locked(digest, refs)?;
+        fs::rename(incoming.path(), target).map_err(io_error("rename", incoming.path()))?;
+        self.sync_directory()
     }
 
     fn sync_directory(&self) -> Result<(), BlobError> {
@@ -382,66 +382,12 @@ impl BlobStore {
     }
 }
 
-/// A blob that is being received. It gets its final name once it is complete, durable and verified.
-/// Dropping it earlier deletes the temporary file.
-#[derive(Debug)]
-pub struct IncomingBlob {
-    store: BlobStore,
-    file: File,
-    path: PathBuf,
-    target: PathBuf,
-    digest: String,
-    bytes: u64,
-    hash: Sha256,
-}
-
-impl IncomingBlob {
-    /// Appends the next chunk.
-    ///
-    /// # Errors
-    /// The blob exceeds the maximum size, or the disk failed.
-    pub fn append_chunk(&mut self, piece: &[u8]) -> Result<(), BlobError> {
-        self.bytes += piece.len() as u64;
-        if self.bytes > BYTES_MAX {
-            return Err(BlobError::TooLong);
-        }
-        self.hash.update(piece);
-        self.file.write_all(piece).map_err(io_error("write", &self.path))
-    }
-
-    /// The number of bytes received so far.
-    pub fn received_bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Verifies the digest, stores the references, and then gives the blob its final name.
-    ///
-    /// # Errors
-    /// The content does not match the digest, or the disk failed.
-    pub fn verify_and_commit(self, refs: &JobsReferencingBlob) -> Result<(), BlobError> {
-        let found = canonical::hex(&self.hash.clone().finalize());
-        if found != self.digest {
-            return Err(BlobError::DigestMismatch(found));
-        }
-        self.file.sync_all().map_err(io_error("sync", &self.path))?;
-        let _lock = self.store.lock_changes();
-        self.store.add_refs_locked(&self.digest, refs)?;
-        fs::rename(&self.path, &self.target).map_err(io_error("rename", &self.path))?;
-        self.store.sync_directory()
-    }
-}
-
-impl Drop for IncomingBlob {
-    fn drop(&mut self) {
-        // The temporary file is already gone if it was renamed.
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::durable_file::scratch::ScratchFolder;
+    use sha2::{Digest, Sha256};
+    use tiebeam_proto::canonical;
 
     fn digest_of(bytes: &[u8]) -> String {
         canonical::hex(&Sha256::digest(bytes))
@@ -454,25 +400,25 @@ mod tests {
         let blobs = BlobStore::new(folder.path());
         let content = vec![7; PIECE_BYTES + 5];
         let digest = digest_of(&content);
-        let mut corrupt = blobs.begin_receive(&digest).unwrap();
-        corrupt.append_chunk(&content[1..]).unwrap();
+        let mut corrupt = blobs.begin_receive().unwrap();
+        corrupt.append(&content[1..]).unwrap();
         assert!(matches!(
-            corrupt.verify_and_commit(&JobsReferencingBlob::default()),
+            blobs.verify_and_commit(corrupt, &digest, &JobsReferencingBlob::default()),
             Err(BlobError::DigestMismatch(_))
         ));
-        let mut cut = blobs.begin_receive(&digest).unwrap();
-        cut.append_chunk(&content[..9]).unwrap();
+        let mut cut = blobs.begin_receive().unwrap();
+        cut.append(&content[..9]).unwrap();
         drop(cut);
         assert_eq!(blobs.file_names().unwrap(), Vec::<String>::new(), "nothing is left of either");
 
-        let mut one = blobs.begin_receive(&digest).unwrap();
-        let mut other = blobs.begin_receive(&digest).unwrap();
+        let mut one = blobs.begin_receive().unwrap();
+        let mut other = blobs.begin_receive().unwrap();
         for piece in content.chunks(1_000) {
-            one.append_chunk(piece).unwrap();
-            other.append_chunk(piece).unwrap();
+            one.append(piece).unwrap();
+            other.append(piece).unwrap();
         }
-        one.verify_and_commit(&JobsReferencingBlob::default()).unwrap();
-        other.verify_and_commit(&JobsReferencingBlob::default()).unwrap();
+        blobs.verify_and_commit(one, &digest, &JobsReferencingBlob::default()).unwrap();
+        blobs.verify_and_commit(other, &digest, &JobsReferencingBlob::default()).unwrap();
         assert_eq!(blobs.list_digests().unwrap(), std::slice::from_ref(&digest));
         assert_eq!(blobs.blob_size(&digest), Some(content.len() as u64));
         let first = blobs.read_chunk(&digest, 0).unwrap();
@@ -493,9 +439,9 @@ mod tests {
 
     fn receive(blobs: &BlobStore, bytes: &[u8], refs: &JobsReferencingBlob) -> String {
         let digest = digest_of(bytes);
-        let mut incoming = blobs.begin_receive(&digest).unwrap();
-        incoming.append_chunk(bytes).unwrap();
-        incoming.verify_and_commit(refs).unwrap();
+        let mut incoming = blobs.begin_receive().unwrap();
+        incoming.append(bytes).unwrap();
+        blobs.verify_and_commit(incoming, &digest, refs).unwrap();
         digest
     }
 
@@ -558,9 +504,13 @@ mod tests {
         // A directory blocks the rename. This leaves the same state as a crash just before it.
         fs::create_dir_all(folder.path().join(format!("blobs/{digest}/taken"))).unwrap();
         assert!(blobs.import_output(&digest, "11.3", &own).is_err());
-        let mut incoming = blobs.begin_receive(&digest).unwrap();
-        incoming.append_chunk(b"x").unwrap();
-        assert!(incoming.verify_and_commit(&JobsReferencingBlob::for_job("11.4")).is_err());
+        let mut incoming = blobs.begin_receive().unwrap();
+        incoming.append(b"x").unwrap();
+        assert!(
+            blobs
+                .verify_and_commit(incoming, &digest, &JobsReferencingBlob::for_job("11.4"))
+                .is_err()
+        );
         let refs = JobsReferencingBlob::parse("11.3\n11.4");
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
         assert_eq!(blobs.orphaned_refs().unwrap(), std::slice::from_ref(&digest));
@@ -578,7 +528,7 @@ mod tests {
         let upper = "AB".repeat(32);
         for name in ["", "..", "../identity", "/etc/passwd", "ab", upper.as_str()] {
             assert!(matches!(blobs.read_chunk(name, 0), Err(BlobError::InvalidDigest)), "{name}");
-            assert!(matches!(blobs.begin_receive(name), Err(BlobError::InvalidDigest)), "{name}");
+            assert!(matches!(blobs.blob_path(name), Err(BlobError::InvalidDigest)), "{name}");
             assert!(blobs.blob_size(name).is_none() && blobs.read_refs(name).is_err(), "{name}");
         }
     }

@@ -1,0 +1,147 @@
+//! The HTTP side of the buckets: below `/files` on the clients' port and socket, and at the root of
+//! `files.listen`. Every node answers, and never redirects.
+
+use super::bucket_request::{
+    BucketError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
+};
+use super::byte_range::DownloadHead;
+use super::http_connection::{HttpConnection, HttpEndpointScope};
+use super::http_response::{self, ByteStream, HttpResponse};
+use super::request_body;
+use super::request_credentials::{self, UnverifiedCredentials};
+use super::request_metadata::request_facts;
+use super::request_router::drain_and_respond;
+use super::service_trait::RpcCallContext;
+use http::header::{
+    CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_NONE_MATCH, IF_RANGE, RANGE,
+    X_CONTENT_TYPE_OPTIONS,
+};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use hyper::body::Incoming;
+use percent_encoding::percent_decode_str;
+use std::ops::Range;
+use std::sync::Arc;
+
+const PREFIX: &str = "/files";
+
+/// The part of a request's path that names a bucket or file. `None` for another endpoint.
+pub(super) fn encoded_path(scope: HttpEndpointScope, path: &str) -> Option<&str> {
+    let rest = match scope {
+        HttpEndpointScope::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
+        HttpEndpointScope::Rpc => path.strip_prefix(PREFIX)?,
+        HttpEndpointScope::Metrics | HttpEndpointScope::Join => return None,
+    };
+    rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
+}
+
+pub(super) async fn handle_request(
+    connection: &HttpConnection,
+    parts: &Parts,
+    encoded_path: &str,
+    body: Incoming,
+) -> HttpResponse {
+    let operation = match parts.method {
+        Method::GET | Method::HEAD => BucketOperation::Read,
+        Method::PUT => BucketOperation::Upload,
+        Method::DELETE => BucketOperation::Delete,
+        _ => {
+            let response = http_response::method_not_allowed("GET, HEAD, PUT, DELETE");
+            return drain_and_respond(parts, body, response).await;
+        }
+    };
+    let mut body = UploadBody { incoming: body, is_arriving: !parts.headers.contains_key(EXPECT) };
+    let reply = match parse_request(connection, parts, operation, encoded_path) {
+        Ok(request) => connection.shared.service.handle_bucket_request(request, &mut body).await,
+        Err(error) => Err(error),
+    };
+    if body.is_arriving {
+        // Many clients read the response only after they have sent the whole file.
+        request_body::discard_up_to(&mut body.incoming, usize::MAX).await;
+    }
+    let mut response = render_reply(parts, reply);
+    // The console has the same origin, so a browser must never take a file for a page.
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+fn parse_request(
+    connection: &HttpConnection,
+    parts: &Parts,
+    operation: BucketOperation,
+    encoded_path: &str,
+) -> Result<BucketRequest, BucketError> {
+    let bad_request = |text| BucketError::new(StatusCode::BAD_REQUEST, text);
+    let path = percent_decode_str(encoded_path).decode_utf8();
+    let path = path.map_err(|_| bad_request("a path must be UTF-8"))?;
+    if operation != BucketOperation::Read && parts.uri.query().is_some() {
+        return Err(bad_request("write a `?` in a file's name as %3F"));
+    }
+    if parts.headers.contains_key(CONTENT_RANGE) {
+        return Err(bad_request("an upload cannot be resumed; send the whole file"));
+    }
+    let credentials =
+        match request_credentials::extract_credentials(&parts.headers, &connection.peer) {
+            UnverifiedCredentials::Login(credentials) => Some(credentials),
+            UnverifiedCredentials::None | UnverifiedCredentials::Malformed => None,
+        };
+    let node = connection.shared.service.node_id();
+    let bytes = request_body::content_length(&parts.headers).unwrap_or(0);
+    let call = RpcCallContext {
+        caller: None,
+        facts: Arc::new(request_facts(FILES_PROTOCOL, parts, &connection.peer, node, None, bytes)),
+        source: connection.peer.login_source(),
+        stop: connection.shared.drain.stop_token().clone(),
+    };
+    Ok(BucketRequest {
+        operation,
+        path: path.into_owned(),
+        credentials,
+        scheme: request_credentials::auth_scheme(&parts.headers),
+        is_bucketfs_port: connection.role == HttpEndpointScope::BucketFs,
+        call,
+    })
+}
+
+fn render_reply(parts: &Parts, reply: Result<BucketReply, BucketError>) -> HttpResponse {
+    match reply {
+        Ok(BucketReply::Done) => http_response::text_without_newline(StatusCode::OK, ""),
+        Ok(BucketReply::Lines(lines)) => http_response::with_stream(http_response::TEXT, lines),
+        Ok(BucketReply::File { sha256, bytes, read }) => render_file(parts, &sha256, bytes, read),
+        Err(BucketError { status: StatusCode::SERVICE_UNAVAILABLE, text }) => {
+            http_response::unavailable(&text)
+        }
+        Err(BucketError { status: StatusCode::UNAUTHORIZED, text }) => {
+            let mut response = request_credentials::basic_challenge_response(parts);
+            let (head, body) = http_response::text(StatusCode::UNAUTHORIZED, text).into_parts();
+            response.headers_mut().extend(head.headers);
+            response.map(|_| body)
+        }
+        Err(BucketError { status, text }) => http_response::text(status, text),
+    }
+}
+
+fn render_file(
+    parts: &Parts,
+    sha256: &str,
+    bytes: u64,
+    read: impl FnOnce(Range<u64>) -> ByteStream,
+) -> HttpResponse {
+    let etag = format!("\"{sha256}\"");
+    let header = |name| parts.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let mut response = http_response::no_content();
+    if header(IF_NONE_MATCH).is_some_and(|known| known.contains(&etag)) {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+    } else {
+        let is_same_file = header(IF_RANGE).is_none_or(|known| known == etag);
+        let head =
+            DownloadHead::for_range(parts.headers.get(RANGE).filter(|_| is_same_file), bytes);
+        if parts.method == Method::GET && !head.range.is_empty() {
+            response = http_response::with_stream("application/octet-stream", read(head.range));
+        }
+        *response.status_mut() = head.status;
+        response.headers_mut().extend(head.headers);
+    }
+    response.headers_mut().extend(HeaderValue::try_from(etag).ok().map(|etag| (ETAG, etag)));
+    response
+}

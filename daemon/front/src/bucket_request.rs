@@ -1,0 +1,91 @@
+//! A request for the buckets as the daemon gets it, and the daemon's reply.
+
+use super::http_response::ByteStream;
+use super::request_body;
+use super::service_trait::{RequestCredentials, RpcCallContext};
+use bytes::Bytes;
+use http::StatusCode;
+use hyper::body::{Body, Incoming};
+use std::ops::Range;
+use std::time::Duration;
+
+/// The protocol's name in the records of uploads and deletions. No client can choose it.
+pub const FILES_PROTOCOL: &str = "files";
+/// A transfer is given up when no byte has moved for this long.
+pub const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketOperation {
+    Read,
+    Upload,
+    Delete,
+}
+
+pub struct BucketRequest {
+    pub operation: BucketOperation,
+    /// Nothing, `BUCKET` or `BUCKET/PATH`. It is decoded, but not validated.
+    pub path: String,
+    pub credentials: Option<RequestCredentials>,
+    /// The scheme of the `Authorization` header, for the record.
+    pub scheme: Option<&'static str>,
+    /// Whether the request came to `files.listen`.
+    pub is_bucketfs_port: bool,
+    /// The context of the job that the request starts, without its caller.
+    pub call: RpcCallContext,
+}
+
+pub enum BucketReply {
+    Done,
+    Lines(ByteStream),
+    File { sha256: String, bytes: u64, read: Box<dyn FnOnce(Range<u64>) -> ByteStream + Send> },
+}
+
+#[derive(Debug)]
+pub struct BucketError {
+    pub status: StatusCode,
+    /// One sentence with the cause and the remedy.
+    pub text: String,
+}
+
+impl BucketError {
+    pub fn new(status: StatusCode, text: impl ToString) -> BucketError {
+        BucketError { status, text: text.to_string() }
+    }
+
+    pub fn unavailable(text: impl ToString) -> BucketError {
+        BucketError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+}
+
+#[derive(Debug)]
+pub struct UploadBody {
+    pub(crate) incoming: Incoming,
+    /// Whether the rest is worth draining. It is not while the client waits for `100 Continue`, or
+    /// after it has fallen silent.
+    pub(crate) is_arriving: bool,
+}
+
+impl UploadBody {
+    /// The `Content-Length`. A chunked body has none.
+    pub fn announced_bytes(&self) -> Option<u64> {
+        self.incoming.size_hint().exact()
+    }
+
+    /// Returns `None` at the end of a complete body.
+    ///
+    /// # Errors
+    /// The body broke off, or the client fell silent.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketError> {
+        let next = tokio::time::timeout(SILENCE_MAX, request_body::next_chunk(&mut self.incoming));
+        let next = next.await;
+        self.is_arriving = next.is_ok();
+        match next {
+            Ok(Ok(chunk)) => Ok(chunk),
+            Ok(Err(_)) => Err(BucketError::new(StatusCode::BAD_REQUEST, "the upload broke off")),
+            Err(_) => {
+                let text = format!("no byte of the upload came for {} s", SILENCE_MAX.as_secs());
+                Err(BucketError::new(StatusCode::REQUEST_TIMEOUT, text))
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `bucket_add`, `bucket_modify` and `bucket_delete`.
+
+use super::shared_params::{self, BUCKETFS_NAME, check_bucket_exists, text_param};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::ConfigPath;
+use tiebeam_core::bucket_files::{
+    self, FileChange, PLUGIN_BUCKET, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY,
+};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_proto::{Kind, RpcError};
+
+const NAME: Param = Param::mandatory("bucket_name", ParamType::Line, "the bucket's name");
+const PUBLIC: Param =
+    Param::mandatory("public", ParamType::Bool, "whether anybody may read it without a login");
+const READ_PASSWORD: Param =
+    Param::optional(READ_PASSWORD_KEY, ParamType::Line, "the password of the login r, which reads")
+        .with_secrecy(JobParamRedaction::Password);
+const WRITE_PASSWORD: Param = Param::optional(
+    WRITE_PASSWORD_KEY,
+    ParamType::Line,
+    "the password of the login w, which reads, uploads and deletes",
+)
+.with_secrecy(JobParamRedaction::Password);
+
+const DECLARATION: JobDeclaration = JobDeclaration {
+    kind: Kind::Modify,
+    locks: |_, params| vec![JobPathLock::write(entry_path(params).as_str())],
+    precheck: check_names,
+    state_check: |state, _, params| {
+        check_bucket_exists(state, NAME.name, text_param(params, NAME.name))
+    },
+    ..shared_params::READ
+};
+
+pub(crate) static ADD: Job = Job {
+    declaration: JobDeclaration {
+        name: "bucket_add",
+        summary: "Create a bucket, whose files are kept on every node",
+        description: "A login without a password is off. Passwords are taken as they are, and are \
+            never decoded from base64.",
+        params: &[NAME, PUBLIC, BUCKETFS_NAME, READ_PASSWORD, WRITE_PASSWORD],
+        examples: &[r#"{"bucket_name": "models", "public": false}"#],
+        state_check: |_, _, _| Ok(()),
+        ..DECLARATION
+    },
+    run: |run| Box::pin(async move { add_bucket(&run) }),
+};
+
+pub(crate) static MODIFY: Job = Job {
+    declaration: JobDeclaration {
+        name: "bucket_modify",
+        summary: "Change a bucket's passwords, or who may read it",
+        description: "What you do not give stays. An empty password turns that login off.",
+        params: &[
+            NAME,
+            Param { mandatory: false, ..PUBLIC },
+            BUCKETFS_NAME,
+            READ_PASSWORD,
+            WRITE_PASSWORD,
+        ],
+        examples: &[r#"{"bucket_name": "models", "public": true}"#],
+        ..DECLARATION
+    },
+    run: |run| Box::pin(async move { set_fields(&run, &existing_entry(&run)?) }),
+};
+
+pub(crate) static DELETE: Job = Job {
+    declaration: JobDeclaration {
+        name: "bucket_delete",
+        summary: "Delete a bucket",
+        description: "A bucket that has files is declined, unless you give `force`. Deleted files \
+            cannot be brought back.",
+        params: &[
+            NAME,
+            BUCKETFS_NAME,
+            Param::optional("force", ParamType::Bool, "delete its files too (default: false)"),
+        ],
+        examples: &[r#"{"bucket_name": "models"}"#],
+        ..DECLARATION
+    },
+    run: |run| Box::pin(async move { delete_bucket(&run) }),
+};
+
+fn entry_path(params: &Params) -> ConfigPath {
+    path(&[SECTION, text_param(params, NAME.name)])
+}
+
+fn check_names(params: &Params) -> Result<(), RpcError> {
+    shared_params::check_bucketfs_name(params)?;
+    match text_param(params, NAME.name) {
+        PLUGIN_BUCKET => Err("the bucket plugins is built in; give another name"),
+        name => bucket_files::check_bucket_name(name),
+    }
+    .map_err(|rule| RpcError::invalid(NAME.name, rule))
+}
+
+fn existing_entry(run: &Run) -> Result<ConfigPath, JobError> {
+    let entry = entry_path(run.params());
+    run.last_change_revision(&entry);
+    check_bucket_exists(&run.state(), NAME.name, text_param(run.params(), NAME.name))?;
+    Ok(entry)
+}
+
+fn add_bucket(run: &Run) -> Result<Value, JobError> {
+    let entry = entry_path(run.params());
+    if run.has_config_path(&entry) {
+        let name = text_param(run.params(), NAME.name);
+        return Err(JobError::failed(format!("the bucket {name} exists; use bucket_modify")));
+    }
+    set_fields(run, &entry)
+}
+
+fn set_fields(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
+    if let Some(public) = run.param(PUBLIC.name) {
+        run.set_config(&entry.child(PUBLIC.name), public.clone())?;
+    }
+    for key in [READ_PASSWORD_KEY, WRITE_PASSWORD_KEY] {
+        let at = entry.child(key);
+        match run.str_param(key) {
+            Some("") if run.has_config_path(&at) => run.remove_config(&at)?,
+            Some("") | None => {}
+            Some(password) => run.set_secret(&at, &json!(password))?,
+        }
+    }
+    Ok(Value::Null)
+}
+
+fn delete_bucket(run: &Run) -> Result<Value, JobError> {
+    run.remove_config(&existing_entry(run)?)?;
+    if run.bool_param("force", false) {
+        let bucket = text_param(run.params(), NAME.name).to_owned();
+        if let count @ 1.. = run.state().bucket_file_count(&bucket) {
+            run.warn(format!("files that are deleted with the bucket: {count}"));
+        }
+        run.add_state_write(PlannedStateWrite::File { change: FileChange::DeleteAll { bucket } });
+    }
+    Ok(Value::Null)
+}

@@ -1,0 +1,30 @@
+//! `file_delete`: removes a file from its bucket.
+
+use super::shared_params::{self, path_param};
+use crate::{Job, Run};
+use serde_json::{Value, json};
+use tiebeam_core::bucket_files::FileChange;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "file_delete",
+        summary: "Delete a file from a bucket, on every node",
+        description: "If there is no such file, the job ends ok with a warning. A deleted file \
+            cannot be brought back.",
+        ..shared_params::MODIFY_FILE
+    },
+    run: |run| Box::pin(async move { Ok(file_delete(&run)) }),
+};
+
+fn file_delete(run: &Run) -> Value {
+    let path = path_param(run.params()).to_owned();
+    let exists = run.state().files.contains_key(path.as_str());
+    if !exists {
+        run.warn(format!("there is no file {path}"));
+    }
+    let output = json!({"path": path, "deleted": exists});
+    run.add_state_write(PlannedStateWrite::File { change: FileChange::Delete { path } });
+    output
+}

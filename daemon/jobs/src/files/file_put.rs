@@ -1,0 +1,55 @@
+//! `file_put`: lists a file whose bytes a majority of the voters has.
+
+use super::shared_params::{self, PATH, path_param};
+use crate::{Job, JobError, Run};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tiebeam_core::bucket_files::{FileChange, FileContent};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+const DECLARATION: JobDeclaration = JobDeclaration {
+    name: "file_put",
+    summary: "Put a text into a bucket as a file",
+    description: "An existing file is replaced. For large or binary files use `tiebeam bucket \
+        put` or HTTP, whose uploads appear in the history as this job.",
+    params: &[
+        PATH,
+        Param::mandatory("content", ParamType::Text, "the file's text")
+            .with_secrecy(JobParamRedaction::Secret),
+    ],
+    examples: &[r#"{"path": "models/README", "content": "Trained on 1 May.\n"}"#],
+    ..shared_params::MODIFY_FILE
+};
+
+pub(crate) static JOB: Job = Job { declaration: DECLARATION, run: |run| Box::pin(file_put(run)) };
+
+/// The form of `file_put` that ends an upload. No caller may start it, because a digest would let
+/// the caller list the bytes of another bucket's file, or bytes that no node has.
+pub static FILE_UPLOAD: Job = Job {
+    declaration: JobDeclaration {
+        params: &[
+            PATH,
+            Param::mandatory("sha256", ParamType::Line, "the SHA-256 of the uploaded bytes"),
+            Param::mandatory("bytes", ParamType::Int, "the size of the upload"),
+        ],
+        ..DECLARATION
+    },
+    run: |run| Box::pin(file_put(run)),
+};
+
+async fn file_put(run: Run) -> Result<Value, JobError> {
+    let path = path_param(run.params()).to_owned();
+    let state = run.state();
+    state.check_file_put(&path, 0).map_err(|why| JobError::Declined(why.to_string()))?;
+    let content = match run.str_param("content") {
+        Some(text) => run.world().files().store_on_majority(text.as_bytes().to_vec()).await?,
+        None => FileContent::deserialize(json!(run.params()))
+            .map_err(|error| JobError::failed(error.to_string()))?,
+    };
+    // The output has no digest, because a short secret text could be guessed from it.
+    let replaced = state.files.get(path.as_str()).map(|old| &old.job);
+    let output = json!({"path": path, "bytes": content.bytes, "replaced_job": replaced});
+    run.add_state_write(PlannedStateWrite::File { change: FileChange::Put { path, content } });
+    Ok(output)
+}

@@ -1,0 +1,8 @@
+//! The jobs on buckets and their files.
+
+pub(crate) mod bucket_jobs;
+pub(crate) mod bucketfs_jobs;
+pub(crate) mod file_delete;
+pub(crate) mod file_lookup;
+pub(crate) mod file_put;
+mod shared_params;

@@ -1,0 +1,66 @@
+//! The declarations, parameters and checks that the jobs on buckets and files share.
+
+use serde_json::Value;
+use tiebeam_core::bucket_files::{self, SECTION};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_proto::{Kind, RpcError};
+
+/// The name of the one BucketFS service, as in ConfD.
+pub(super) const BUCKETFS: &str = "bfsdefault";
+
+pub(super) const BUCKETFS_NAME: Param =
+    Param::optional("bucketfs_name", ParamType::Line, "bfsdefault, which is the only BucketFS");
+pub(super) const PATH: Param =
+    Param::mandatory("path", ParamType::Line, "the file, as BUCKET/PATH");
+
+pub(super) const READ: JobDeclaration = JobDeclaration {
+    group: "files",
+    groups: &["root", "exaadm", bucket_files::GROUP],
+    since_level: feature_level::FILES,
+    ..JobDeclaration::READ
+};
+
+pub(super) const READ_FILE: JobDeclaration = JobDeclaration {
+    params: &[PATH],
+    bucket_param: Some(PATH.name),
+    examples: &[r#"{"path": "models/README"}"#],
+    precheck: |params| {
+        bucket_files::check_file_path(path_param(params))
+            .map_err(|rule| RpcError::invalid(PATH.name, rule))
+    },
+    state_check: |state, _, params| check_bucket_exists(state, PATH.name, path_param(params)),
+    ..READ
+};
+
+pub(super) const MODIFY_FILE: JobDeclaration = JobDeclaration {
+    kind: Kind::Modify,
+    locks: |_, params| vec![JobPathLock::write(format!("{SECTION}/{}", path_param(params)))],
+    ..READ_FILE
+};
+
+pub(super) fn text_param<'a>(params: &'a Params, name: &str) -> &'a str {
+    params.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+pub(super) fn path_param(params: &Params) -> &str {
+    text_param(params, PATH.name)
+}
+
+pub(super) fn check_bucketfs_name(params: &Params) -> Result<(), RpcError> {
+    match params.get(BUCKETFS_NAME.name).and_then(Value::as_str) {
+        None | Some(BUCKETFS) => Ok(()),
+        Some(other) => Err(RpcError::no_such(BUCKETFS_NAME.name, "BucketFS", other, [BUCKETFS])),
+    }
+}
+
+/// Checks that the bucket exists with which `path` begins.
+pub(super) fn check_bucket_exists(state: &State, field: &str, path: &str) -> Result<(), RpcError> {
+    let bucket = bucket_files::bucket_of(path);
+    if state.has_bucket(bucket) {
+        return Ok(());
+    }
+    let known = bucket_files::configured_buckets(&state.config);
+    Err(RpcError::no_such(field, "bucket", bucket, known.iter().map(|(name, _)| &**name)))
+}

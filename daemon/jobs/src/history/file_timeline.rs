@@ -1,0 +1,35 @@
+//! Builds the `what_happened` report for a bucket, or for a folder or file in it.
+
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::what_happened_context::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use tiebeam_core::bucket_files::bucket_of;
+use tiebeam_proto::timeline::Seen;
+
+/// Whether the job changed the bucket of `path`, or a file at or below `path`.
+pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
+    let param = |name| record.parameters.get(name).and_then(|value| value.as_str());
+    let rest = param("path").and_then(|own| own.strip_prefix(path.trim_end_matches('/')));
+    match &*record.name {
+        "file_put" | "file_delete" => {
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+        "bucket_add" | "bucket_modify" | "bucket_delete" => {
+            param("bucket_name") == Some(bucket_of(path))
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn build_file_timeline(
+    question: &TimelineRequest<'_>,
+    path: &str,
+    has_live_jobs: bool,
+) -> Result<TimelineReport, JobError> {
+    let listing = |record: &Seen| TimelineRowInclusion::counted_if(is_job_on_file(record, path));
+    let mut answer =
+        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
+            .answer;
+    answer.sentences.push(answer.summary_sentence(has_live_jobs));
+    Ok(answer)
+}

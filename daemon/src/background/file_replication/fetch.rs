@@ -1,0 +1,92 @@
+//! Gets a file into this node's store, from any member that has it intact.
+
+use super::with_file_store;
+use crate::cluster::peer_download::{DownloadError, PeerFile};
+use crate::engine::Engine;
+use std::io;
+use std::time::Duration;
+use tiebeam_core::bucket_files::FileContent;
+use tiebeam_proto::report;
+
+/// A peer request for the chunks of a stored file.
+#[derive(Clone, Copy, Debug)]
+pub struct ChunkRoute {
+    pub name: &'static str,
+    pub chunk_bytes: usize,
+}
+
+/// Released versions know only this route, and expect chunks of this size.
+pub const IMAGE_ROUTE: ChunkRoute = ChunkRoute { name: "image", chunk_bytes: 4 << 20 };
+/// Its chunks are smaller, because many transfers may run at once.
+pub const FILE_ROUTE: ChunkRoute = ChunkRoute { name: "file", chunk_bytes: 512 << 10 };
+
+#[derive(Debug, thiserror::Error)]
+pub enum FileStoreError {
+    #[error("the disk is nearly full")]
+    DiskFull,
+    #[error("no node that answers has the file")]
+    Missing,
+    #[error("{0}")]
+    Write(io::Error),
+}
+
+impl From<io::Error> for FileStoreError {
+    fn from(error: io::Error) -> FileStoreError {
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FileStoreError::DiskFull,
+            _ => FileStoreError::Write(error),
+        }
+    }
+}
+
+/// Whether the disk stays above its minimum of free space with `bytes` more.
+pub fn has_room_for(engine: &Engine, bytes: u64) -> bool {
+    engine.space.has_room_for(&engine.data, bytes, &engine.settings.load().disk)
+}
+
+/// Ensures that this node has an intact copy. `first` is the member to ask first.
+pub async fn ensure_stored(
+    engine: &Engine,
+    content: FileContent,
+    route: ChunkRoute,
+    first: Option<u64>,
+) -> Result<(), FileStoreError> {
+    let digest = content.sha256.to_string();
+    let _permit = engine.pending_files.digests.acquire(&digest).await;
+    let name = digest.clone();
+    let is_stored = with_file_store(engine, move |store| {
+        store.restart_grace_period(&name);
+        Ok(store.has_intact_file(&name))
+    });
+    if is_stored.await? {
+        return Ok(());
+    }
+    if !has_room_for(engine, content.bytes) {
+        return Err(FileStoreError::DiskFull);
+    }
+    let mut members = engine.cluster.other_members();
+    // Only the master hears from every member, so only there does silence mean that one is down.
+    members.retain(|member| !engine.is_master() || engine.cluster.is_online(*member));
+    members.sort_by_key(|member| Some(*member) != first);
+    for member in members {
+        let wanted = PeerFile {
+            member: Some(member),
+            path: format!("/{}/{digest}", route.name),
+            chunk_bytes: route.chunk_bytes,
+            bytes_max: content.bytes,
+            sha256: Some(&digest),
+            pause: Duration::ZERO,
+        };
+        let file = with_file_store(engine, |store| store.begin_receive()).await?;
+        match engine.cluster.download(&wanted, file, || has_room_for(engine, 0)).await {
+            Ok(file) => {
+                with_file_store(engine, |store| store.commit(file)).await?;
+                return Ok(());
+            }
+            Err(DownloadError::Stopped) => return Err(FileStoreError::DiskFull),
+            Err(DownloadError::Write(error)) => return Err(error.into()),
+            Err(error) => tracing::debug!(digest, member, why = report::chain(&error), "no file"),
+        }
+    }
+    Err(FileStoreError::Missing)
+}

@@ -1,0 +1,21 @@
+//! Keeps on this node the files that State names: firmware images and the files of buckets.
+
+pub mod bucket_scan;
+pub mod bucket_sync;
+pub mod fetch;
+pub mod images;
+pub mod majority;
+pub mod sweep;
+
+use crate::engine::Engine;
+use std::io;
+use tiebeamd_store::file_store::FileStore;
+
+/// Runs `work` with the file store on a blocking thread.
+pub async fn with_file_store<T: Send + 'static>(
+    engine: &Engine,
+    work: impl FnOnce(&FileStore) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let file_store = engine.file_store.clone();
+    tokio::task::spawn_blocking(move || work(&file_store)).await?
+}

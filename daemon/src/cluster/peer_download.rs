@@ -1,0 +1,103 @@
+//! Downloads a file from other members, chunk by chunk: a snapshot, a command's output, a firmware
+//! image or a bucket's file.
+//!
+//! A chunk is hashed and written while the next one is on its way, so a download holds two chunks
+//! in memory.
+
+use super::ClusterHandle;
+use super::peer_rpc::{self, PeerRpcError, RESPONSE_TIMEOUT};
+use bytes::Bytes;
+use std::io;
+use std::time::Duration;
+use tiebeamd_store::incoming_file::IncomingFile;
+
+pub struct PeerFile<'a> {
+    /// The member to ask. With `None`, each chunk comes from the first member that has it.
+    pub member: Option<u64>,
+    /// The request's path, to which the offset is appended.
+    pub path: String,
+    /// The size of every chunk but the last, which is shorter.
+    pub chunk_bytes: usize,
+    pub bytes_max: u64,
+    /// The SHA-256 in hex. A snapshot has none, because its format has its own checksum.
+    pub sha256: Option<&'a str>,
+    /// The pause between two chunks.
+    pub pause: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DownloadError {
+    #[error("the node did not send it")]
+    Remote {
+        #[source]
+        source: PeerRpcError,
+        /// The bytes so far, with which the download can be resumed.
+        partial: Box<IncomingFile>,
+    },
+    #[error("it cannot be written")]
+    Write(#[source] io::Error),
+    #[error("what came has another size or SHA-256")]
+    Damaged,
+    /// `may_continue` returned false.
+    #[error("it was given up")]
+    Stopped,
+}
+
+/// Appends a chunk on a thread that may block.
+pub async fn append_chunk(mut file: IncomingFile, chunk: Bytes) -> io::Result<IncomingFile> {
+    tokio::task::spawn_blocking(move || file.append(&chunk).map(|()| file)).await?
+}
+
+impl ClusterHandle {
+    async fn request_chunk(&self, wanted: &PeerFile<'_>, at: u64) -> Result<Bytes, PeerRpcError> {
+        let path = format!("{}/{at}", wanted.path);
+        let Some(member) = wanted.member else {
+            return self.get_from_any_peer(path, RESPONSE_TIMEOUT).await;
+        };
+        let request = peer_rpc::build_get_request(path);
+        self.request_peer_limited(member, request, RESPONSE_TIMEOUT, wanted.chunk_bytes).await
+    }
+
+    /// Appends the rest of `wanted` to `file`, and verifies the whole. `may_continue` is asked
+    /// before each chunk is written.
+    pub async fn download(
+        &self,
+        wanted: &PeerFile<'_>,
+        mut file: IncomingFile,
+        mut may_continue: impl FnMut() -> bool,
+    ) -> Result<IncomingFile, DownloadError> {
+        let mut next = Some(self.request_chunk(wanted, file.bytes()).await);
+        while let Some(received) = next {
+            if !may_continue() {
+                return Err(DownloadError::Stopped);
+            }
+            let chunk = match received {
+                Ok(chunk) => chunk,
+                Err(source) => {
+                    return Err(DownloadError::Remote { source, partial: Box::new(file) });
+                }
+            };
+            let end = file.bytes() + chunk.len() as u64;
+            if end > wanted.bytes_max {
+                return Err(DownloadError::Damaged);
+            }
+            let is_last = chunk.len() < wanted.chunk_bytes;
+            let request_next = async {
+                if is_last {
+                    return None;
+                }
+                if !wanted.pause.is_zero() {
+                    tokio::time::sleep(wanted.pause).await;
+                }
+                Some(self.request_chunk(wanted, end).await)
+            };
+            let (written, following) = tokio::join!(append_chunk(file, chunk), request_next);
+            file = written.map_err(DownloadError::Write)?;
+            next = following;
+        }
+        match wanted.sha256.is_none_or(|sha256| file.digest() == sha256) {
+            true => Ok(file),
+            false => Err(DownloadError::Damaged),
+        }
+    }
+}

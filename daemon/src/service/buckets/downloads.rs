@@ -1,0 +1,111 @@
+//! Streams listings and files to clients.
+
+use super::{TRANSFERS_MAX, acquire_transfer};
+use crate::background::file_replication::fetch::{self, FILE_ROUTE, FileStoreError};
+use crate::background::file_replication::with_file_store;
+use crate::engine::Engine;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::bucket_files::{self, BucketFile};
+use tiebeamd_front::bucket_request::{BucketError, BucketReply, SILENCE_MAX};
+use tiebeamd_front::http_response::ByteStream;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio_util::sync::CancellationToken;
+
+static DOWNLOADS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
+const CHUNK_BYTES: u64 = 256 << 10;
+const PATHS_PER_CHUNK: usize = 256;
+
+pub(super) fn list_buckets(state: &State) -> BucketReply {
+    let buckets = bucket_files::configured_buckets(&state.config);
+    let text = String::from_iter(buckets.iter().flat_map(|(name, _)| [&**name, "\n"]));
+    BucketReply::Lines(stream::iter([Ok(Bytes::from(text))]).boxed())
+}
+
+pub(super) fn list_files(state: &State, bucket: &str) -> BucketReply {
+    let files = state.files.clone();
+    let prefix = format!("{bucket}/");
+    let mut last: Option<Arc<str>> = None;
+    let chunks = std::iter::from_fn(move || {
+        let mut text = String::new();
+        let page = bucket_files::files_with_prefix(&files, &prefix, last.as_deref());
+        for (path, _) in page.take(PATHS_PER_CHUNK) {
+            text.extend([&path[prefix.len()..], "\n"]);
+            last = Some(path.clone());
+        }
+        (!text.is_empty()).then(|| Ok(Bytes::from(text)))
+    });
+    BucketReply::Lines(stream::iter(chunks).boxed())
+}
+
+/// Opens a verified copy, which is fetched first if this node has none.
+pub(super) async fn open_file(
+    engine: &Engine,
+    state: &State,
+    path: &str,
+    stop: CancellationToken,
+) -> Result<BucketReply, BucketError> {
+    let not_found = || BucketError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
+    let content = state.files.get(path).map(BucketFile::content).ok_or_else(not_found)?;
+    let permit = acquire_transfer(&DOWNLOADS).await?;
+    let sha256 = content.sha256.to_string();
+    let digest = sha256.clone();
+    let open = async {
+        fetch::ensure_stored(engine, content, FILE_ROUTE, None).await?;
+        Ok(with_file_store(engine, move |store| store.open(&digest)).await?)
+    };
+    let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
+    let file = opened.map_err(|error| match error {
+        FileStoreError::Missing => BucketError::unavailable(format!(
+            "{path} is listed, but no node that answers has it; start the others, or upload it again"
+        )),
+        other => BucketError::unavailable(format!("this node cannot get {path}: {other}")),
+    })?;
+    let read = Box::new(move |range| stream_range(file, range, permit, stop));
+    Ok(BucketReply::File { sha256, bytes: content.bytes, read })
+}
+
+async fn read_chunk(file: Arc<File>, range: Range<u64>) -> io::Result<Bytes> {
+    let read = move || {
+        let mut chunk = vec![0; (range.end - range.start) as usize];
+        file.read_exact_at(&mut chunk, range.start).map(|()| Bytes::from(chunk))
+    };
+    tokio::task::spawn_blocking(read).await?
+}
+
+/// A task reads ahead and holds the permit, so that a client which stops reading loses it.
+fn stream_range(
+    file: File,
+    range: Range<u64>,
+    permit: SemaphorePermit<'static>,
+    stop: CancellationToken,
+) -> ByteStream {
+    let (sender, receiver) = mpsc::channel(1);
+    let file = Arc::new(file);
+    let Range { start, end } = range;
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
+        let _permit = permit;
+        for at in (start..end).step_by(CHUNK_BYTES as usize) {
+            let chunk = read_chunk(file.clone(), at..end.min(at + CHUNK_BYTES)).await;
+            if sender.send_timeout(chunk, SILENCE_MAX).await.is_err() {
+                return;
+            }
+        }
+    }));
+    let chunks = stream::try_unfold((receiver, start), move |(mut receiver, at)| async move {
+        if at == end {
+            return Ok(None);
+        }
+        let chunk: Bytes = receiver.recv().await.ok_or(io::ErrorKind::TimedOut)??;
+        let next = at + chunk.len() as u64;
+        Ok(Some((chunk, (receiver, next))))
+    });
+    chunks.boxed()
+}

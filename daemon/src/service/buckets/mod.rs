@@ -1,0 +1,82 @@
+//! Serves the buckets over HTTP: listings, downloads, uploads and deletions.
+
+mod access;
+mod changes;
+mod downloads;
+
+use crate::engine::Engine;
+use http::StatusCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::bucket_files;
+use tiebeamd_front::bucket_request::{
+    BucketError, BucketOperation, BucketReply, BucketRequest, SILENCE_MAX, UploadBody,
+};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Uploads and downloads have this many permits each, so that anonymous readers of a public bucket
+/// cannot keep writers out.
+const TRANSFERS_MAX: usize = 64;
+const READ_INDEX_WAIT: Duration = Duration::from_secs(1);
+
+async fn acquire_transfer(
+    permits: &'static Semaphore,
+) -> Result<SemaphorePermit<'static>, BucketError> {
+    let permit = tokio::time::timeout(SILENCE_MAX, permits.acquire()).await;
+    permit.ok().and_then(Result::ok).ok_or_else(|| {
+        BucketError::unavailable(format!("this node runs {TRANSFERS_MAX} transfers; try again"))
+    })
+}
+
+/// The newest State if a master confirms it, and otherwise this node's own. So a read follows every
+/// confirmed write, and still works without a master.
+async fn newest_state(engine: &Engine) -> Arc<State> {
+    if engine.cluster.online_leader().is_some() {
+        let _ = tokio::time::timeout(READ_INDEX_WAIT, engine.linearizable_state()).await;
+    }
+    engine.applied.state()
+}
+
+fn stopping_error() -> BucketError {
+    BucketError::unavailable("this node is stopping; use another one")
+}
+
+fn no_bucket_error(name: &str) -> BucketError {
+    let text = bucket_files::FilePutRefusal::NoBucket(name.to_owned());
+    BucketError::new(StatusCode::NOT_FOUND, text)
+}
+
+pub(super) async fn handle_request(
+    engine: Arc<Engine>,
+    mut request: BucketRequest,
+    body: &mut UploadBody,
+) -> Result<BucketReply, BucketError> {
+    let path = std::mem::take(&mut request.path);
+    let bucket = bucket_files::bucket_of(&path);
+    let is_read = request.operation == BucketOperation::Read;
+    let is_listing = is_read && path.strip_suffix('/').unwrap_or(&path) == bucket;
+    let checked = match is_listing {
+        true if path.is_empty() => Ok(()),
+        true => bucket_files::check_bucket_name(bucket),
+        false => bucket_files::check_file_path(&path),
+    };
+    checked.map_err(|rule| BucketError::new(StatusCode::BAD_REQUEST, rule))?;
+    let state = newest_state(&engine).await;
+    // BucketFS clients list the buckets without a login, so their names are no secret on that port.
+    let is_open = request.is_bucketfs_port && (path.is_empty() || !state.has_bucket(bucket))
+        || is_read && state.is_public_bucket(bucket);
+    if !is_open {
+        access::authorize(&engine, &state, &mut request, bucket).await?;
+    }
+    match request.operation {
+        _ if path.is_empty() => Ok(downloads::list_buckets(&state)),
+        _ if !state.has_bucket(bucket) => Err(no_bucket_error(bucket)),
+        BucketOperation::Read if is_listing => Ok(downloads::list_files(&state, bucket)),
+        BucketOperation::Read => {
+            downloads::open_file(&engine, &state, &path, request.call.stop).await
+        }
+        BucketOperation::Upload => changes::upload(&engine, request.call, &path, body).await,
+        BucketOperation::Delete => changes::delete(&engine, &request.call, &path).await,
+    }
+}

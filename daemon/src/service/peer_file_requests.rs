@@ -1,0 +1,47 @@
+//! Answers the other members' requests for stored files.
+
+use super::peer_handler::{PeerResponse, error_response, plain_response};
+use crate::background::file_replication::fetch::{self, ChunkRoute, FILE_ROUTE, FileStoreError};
+use crate::background::file_replication::{majority, with_file_store};
+use crate::cluster::peer::PeerId;
+use crate::engine::Engine;
+use bytes::Bytes;
+use http::StatusCode;
+use std::sync::Arc;
+
+pub(super) async fn serve_chunk(
+    engine: &Engine,
+    route: ChunkRoute,
+    digest: &str,
+    at: &str,
+) -> PeerResponse {
+    let digest = digest.to_owned();
+    let at = at.parse().unwrap_or(u64::MAX);
+    let bytes = route.chunk_bytes as u64;
+    match with_file_store(engine, move |store| store.read_chunk(&digest, at, bytes)).await {
+        Ok(chunk) => plain_response(StatusCode::OK, chunk),
+        Err(_) => error_response(StatusCode::NOT_FOUND, "that file is not here"),
+    }
+}
+
+/// Fetches a file that is being uploaded to the asking member.
+pub(super) async fn store(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
+    let Ok(content) = serde_json::from_slice(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
+    };
+    match fetch::ensure_stored(&engine, content, FILE_ROUTE, Some(from.raft_id)).await {
+        Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
+        Err(error @ FileStoreError::DiskFull) => {
+            plain_response(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
+        }
+        Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
+
+pub(super) async fn make_copy(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
+    let Ok(request) = serde_json::from_slice(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
+    };
+    majority::make_copy(engine, &request).await;
+    plain_response(StatusCode::OK, Bytes::new())
+}

@@ -1,0 +1,189 @@
+//! The copies of the buckets' files for programs on this machine: `<files.folder>/buckets`.
+//!
+//! A copy is written beside the buckets, synced, and renamed into place. So a reader sees the old
+//! file or the new one, also after a power cut. Only a bucket's own directory restricts access.
+
+use crate::crash_point::crash_point;
+use crate::file_store::entries_of;
+use crate::incoming_file::TemporaryPath;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// The directory for unfinished copies. It also marks the folder as Tiebeam's.
+const INCOMING: &str = ".incoming";
+const PUBLIC_MODE: u32 = 0o755;
+const PRIVATE_MODE: u32 = 0o750;
+const FILE_MODE: u32 = 0o644;
+
+/// Every method blocks. Paths are `BUCKET/PATH`, and must have been validated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketFolder(PathBuf);
+
+/// Removes a file, link or directory, if there is one.
+fn remove_entry(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
+fn is_real_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
+}
+
+/// Makes `path` a directory with this mode, in place of anything else.
+fn set_directory(path: &Path, mode: u32) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() && found.permissions().mode() & 0o777 == mode => return Ok(()),
+        Ok(found) if found.is_dir() => {}
+        _ => remove_entry(path).and_then(|()| fs::DirBuilder::new().mode(0o700).create(path))?,
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+impl BucketFolder {
+    pub fn below(files_folder: &Path) -> BucketFolder {
+        BucketFolder(files_folder.join("buckets"))
+    }
+
+    pub fn copy_path(&self, path: &str) -> PathBuf {
+        self.0.join(path)
+    }
+
+    /// Whether the folder is Tiebeam's, and has this bucket's directory.
+    pub fn has_bucket(&self, name: &str) -> bool {
+        is_real_directory(&self.0.join(INCOMING)) && is_real_directory(&self.0.join(name))
+    }
+
+    /// Creates the folder, unless it exists.
+    ///
+    /// # Errors
+    /// The folder has files that Tiebeam did not put there, or the disk failed.
+    fn claim(&self) -> io::Result<()> {
+        if is_real_directory(&self.0.join(INCOMING)) {
+            return Ok(());
+        }
+        if entries_of(&self.0).next().is_some() {
+            let folder = self.0.display();
+            return Err(io::Error::other(format!("{folder} has other files; move them away")));
+        }
+        let missing = Vec::from_iter(self.0.ancestors().take_while(|folder| !folder.exists()));
+        missing.into_iter().rev().try_for_each(|folder| set_directory(folder, PUBLIC_MODE))?;
+        set_directory(&self.0.join(INCOMING), 0o700)
+    }
+
+    /// Gives each bucket its directory, and removes all other directories.
+    pub fn set_buckets(&self, is_public_by_name: &[(impl AsRef<str>, bool)]) -> io::Result<()> {
+        if is_public_by_name.is_empty() && !self.0.join(INCOMING).exists() {
+            return Ok(());
+        }
+        self.claim()?;
+        for (name, is_public) in is_public_by_name {
+            let mode = if *is_public { PUBLIC_MODE } else { PRIVATE_MODE };
+            set_directory(&self.0.join(name.as_ref()), mode)?;
+        }
+        for entry in entries_of(&self.0) {
+            let found = entry.file_name();
+            let is_bucket = is_public_by_name.iter().any(|(name, _)| found == name.as_ref());
+            if !is_bucket && found != INCOMING {
+                remove_entry(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the unfinished copies of the last run.
+    pub fn remove_incoming_files(&self) -> io::Result<()> {
+        entries_of(&self.0.join(INCOMING)).try_for_each(|entry| remove_entry(&entry.path()))
+    }
+
+    /// Writes a durable copy of `source` that has no place yet.
+    pub fn stage_copy(&self, mut source: File) -> io::Result<TemporaryPath> {
+        let (path, mut copy) = TemporaryPath::create_in(&self.0.join(INCOMING))?;
+        io::copy(&mut source, &mut copy)?;
+        copy.set_permissions(Permissions::from_mode(FILE_MODE))?;
+        copy.sync_all().map(|()| path)
+    }
+
+    /// The directories between the bucket's own and the copy, outermost first.
+    fn parent_directories(&self, path: &str) -> Vec<PathBuf> {
+        path.match_indices('/').skip(1).map(|(at, _)| self.0.join(&path[..at])).collect()
+    }
+
+    /// Moves a staged copy to its place. What is in its way belongs to deleted files.
+    pub fn place_copy(&self, staged: &TemporaryPath, path: &str) -> io::Result<()> {
+        crash_point("file.copy.before");
+        let parents = self.parent_directories(path);
+        parents.iter().try_for_each(|parent| set_directory(parent, PUBLIC_MODE))?;
+        let target = self.copy_path(path);
+        if is_real_directory(&target) {
+            fs::remove_dir_all(&target)?;
+        }
+        fs::rename(staged.path(), target)
+    }
+
+    /// Removes a copy, and the directories that it leaves empty.
+    pub fn remove_copy(&self, path: &str) -> io::Result<()> {
+        let parents = self.parent_directories(path);
+        let target = self.copy_path(path);
+        // A directory in its place has the copies of newer files, and a link leads elsewhere.
+        if !parents.iter().all(|parent| is_real_directory(parent)) || is_real_directory(&target) {
+            return Ok(());
+        }
+        remove_entry(&target)?;
+        // The first directory that is not empty ends the loop.
+        let _ = parents.iter().rev().try_for_each(fs::remove_dir);
+        Ok(())
+    }
+
+    /// Calls `visit` with the path of everything in this bucket that is not a directory.
+    pub fn visit_copies(&self, bucket_or_directory: &str, visit: &mut impl FnMut(&str)) {
+        for entry in entries_of(&self.0.join(bucket_or_directory)) {
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            let path = format!("{bucket_or_directory}/{name}");
+            match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                true => self.visit_copies(&path, visit),
+                false => visit(&path),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::durable_file::scratch::ScratchFolder;
+
+    #[test]
+    fn a_folder_with_other_files_is_left_alone() {
+        let scratch = ScratchFolder::new();
+        let folder = BucketFolder::below(scratch.path());
+        fs::create_dir_all(folder.copy_path("theirs")).unwrap();
+        assert!(folder.set_buckets(&[("ml", true)]).is_err());
+        folder.set_buckets(&[("ml", true); 0]).unwrap();
+        assert!(folder.copy_path("theirs").exists());
+    }
+
+    #[test]
+    fn a_late_removal_spares_newer_files_and_follows_no_link() {
+        let scratch = ScratchFolder::new();
+        let source = scratch.path().join("source");
+        fs::write(&source, "bytes").unwrap();
+        let folder = BucketFolder::below(scratch.path());
+        folder.set_buckets(&[("ml", false)]).unwrap();
+        for (old, new) in [("ml/a", "ml/a/b"), ("ml/c/d", "ml/c")] {
+            for path in [old, new] {
+                let staged = folder.stage_copy(File::open(&source).unwrap()).unwrap();
+                folder.place_copy(&staged, path).unwrap();
+            }
+            folder.remove_copy(old).unwrap();
+            assert_eq!(fs::read(folder.copy_path(new)).unwrap(), b"bytes");
+        }
+        std::os::unix::fs::symlink(scratch.path(), folder.copy_path("ml/link")).unwrap();
+        folder.remove_copy("ml/link/source").unwrap();
+        assert!(source.exists());
+    }
+}

@@ -1,0 +1,246 @@
+//! The store for the files that State names by their SHA-256: firmware images and the files of
+//! buckets. Its directory is `<data>/images`.
+
+mod transfer_markers;
+mod verified_files;
+
+pub use transfer_markers::ImageTransferMarkerKind;
+pub use verified_files::VerifiedFiles;
+
+use crate::blobs::is_digest;
+use crate::crash_point::crash_point;
+use crate::durable_file::{ensure_dir, sync_folder_io};
+use crate::incoming_file::{IncomingFile, digest_of};
+use std::collections::BTreeMap;
+use std::fs::{self, DirEntry, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+pub const FOLDER: &str = "images";
+/// The directory in [`FOLDER`] for files that are still arriving.
+const INCOMING: &str = "incoming";
+
+/// The files of one node. Every method blocks.
+#[derive(Debug)]
+pub struct FileStore {
+    folder: PathBuf,
+    pub verified: VerifiedFiles,
+    /// The time since which each directory entry has been unreferenced.
+    unreferenced_since: Mutex<BTreeMap<String, SystemTime>>,
+}
+
+#[derive(Debug)]
+pub struct CommitReceipt {
+    digest: String,
+    is_new: bool,
+    /// The start of the file's grace period.
+    time: SystemTime,
+}
+
+/// A temporary directory for incoming files. Dropping it removes the directory and its contents.
+#[derive(Debug)]
+pub struct FirmwareStagingDir(pub PathBuf);
+
+impl Drop for FirmwareStagingDir {
+    fn drop(&mut self) {
+        // The periodic sweep removes any leftovers.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+pub(crate) fn entries_of(folder: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    folder.read_dir().into_iter().flatten().flatten()
+}
+
+fn is_older_than(since: SystemTime, age: Duration, now: SystemTime) -> bool {
+    now.duration_since(since).is_ok_and(|elapsed| elapsed > age)
+}
+
+impl FileStore {
+    /// Creates the store under a data directory. Its own directory is created with the first file.
+    pub fn new(data: &Path) -> FileStore {
+        FileStore {
+            folder: data.join(FOLDER),
+            verified: VerifiedFiles::default(),
+            unreferenced_since: Mutex::default(),
+        }
+    }
+
+    fn unreferenced(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
+        self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn file_path(&self, digest: &str) -> io::Result<PathBuf> {
+        is_digest(digest)
+            .then(|| self.folder.join(digest))
+            .ok_or_else(|| io::Error::other("no digest"))
+    }
+
+    /// Creates a staging directory.
+    pub fn create_staging_dir(&self, name: &str) -> io::Result<FirmwareStagingDir> {
+        let path = self.folder.join(format!("inbox-{name}"));
+        fs::create_dir_all(&path)?;
+        self.folder.parent().map_or(Ok(()), sync_folder_io).and(Ok(FirmwareStagingDir(path)))
+    }
+
+    /// Durably moves the file named `digest` from a staging directory into the store, after
+    /// verifying its SHA-256.
+    pub fn commit_staged(&self, staging: &FirmwareStagingDir, digest: &str) -> io::Result<()> {
+        let from = staging.0.join(self.file_path(digest).map(|_| digest)?);
+        let file = File::open(&from)?;
+        if digest_of(&file)? != digest {
+            return Err(io::Error::other("the file has another SHA-256"));
+        }
+        file.sync_all().and_then(|()| self.rename_into_store(&from, digest.to_owned())).map(drop)
+    }
+
+    pub fn begin_receive(&self) -> io::Result<IncomingFile> {
+        let incoming = self.folder.join(INCOMING);
+        if !incoming.is_dir() {
+            ensure_dir(&self.folder, 0o700).map_err(|error| error.source)?;
+            ensure_dir(&incoming, 0o700).map_err(|error| error.source)?;
+        }
+        IncomingFile::create_in(&incoming)
+    }
+
+    /// Durably stores a received file under the SHA-256 that it has.
+    pub fn commit(&self, incoming: IncomingFile) -> io::Result<CommitReceipt> {
+        incoming.sync()?;
+        crash_point("file.store.before");
+        self.rename_into_store(incoming.path(), incoming.digest())
+    }
+
+    /// Takes a commit back, unless the file was here before or has been asked for since.
+    pub fn discard(&self, receipt: &CommitReceipt) -> io::Result<()> {
+        let unreferenced = self.unreferenced();
+        match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {
+            true => fs::remove_file(self.file_path(&receipt.digest)?),
+            false => Ok(()),
+        }
+    }
+
+    fn rename_into_store(&self, from: &Path, digest: String) -> io::Result<CommitReceipt> {
+        let to = self.file_path(&digest)?;
+        let mut unreferenced = self.unreferenced();
+        let receipt = CommitReceipt { digest, is_new: !to.exists(), time: SystemTime::now() };
+        unreferenced.insert(receipt.digest.clone(), receipt.time);
+        fs::rename(from, &to)?;
+        drop(unreferenced);
+        self.verified.note_written(&to, &receipt.digest);
+        sync_folder_io(&self.folder).and(Ok(receipt))
+    }
+
+    /// Removes what transfers left when the last run ended. Call it before any transfer begins.
+    pub fn remove_incoming_files(&self) -> io::Result<()> {
+        entries_of(&self.folder.join(INCOMING)).try_for_each(|entry| fs::remove_file(entry.path()))
+    }
+
+    /// Keeps an unreferenced file for a whole grace period, because a job is about to name it.
+    pub fn restart_grace_period(&self, digest: &str) {
+        self.unreferenced().remove(digest);
+    }
+
+    pub fn file_size(&self, digest: &str) -> Option<u64> {
+        fs::metadata(self.file_path(digest).ok()?).ok().map(|metadata| metadata.len())
+    }
+
+    /// Whether the file exists and matches its digest.
+    pub fn has_intact_file(&self, digest: &str) -> bool {
+        self.file_path(digest).is_ok_and(|path| self.verified.is_intact(&path, digest))
+    }
+
+    /// The absolute path of a file, if the file exists on this node and matches its digest.
+    pub fn verified_path(&self, digest: &str) -> Option<PathBuf> {
+        std::path::absolute(self.file_path(digest).ok()?)
+            .ok()
+            .filter(|_| self.has_intact_file(digest))
+    }
+
+    pub fn open(&self, digest: &str) -> io::Result<File> {
+        File::open(self.file_path(digest)?)
+    }
+
+    /// Reads up to `max_bytes` bytes of a file, starting at `offset`.
+    pub fn read_chunk(&self, digest: &str, offset: u64, max_bytes: u64) -> io::Result<Vec<u8>> {
+        let file = self.open(digest)?;
+        let mut piece =
+            vec![0; file.metadata()?.len().saturating_sub(offset).min(max_bytes) as usize];
+        file.read_exact_at(&mut piece, offset).and(Ok(piece))
+    }
+
+    /// Removes expired markers, and entries that have been unreferenced for `grace`.
+    pub fn remove_expired_files(
+        &self,
+        is_referenced: impl Fn(&str) -> bool,
+        grace: Duration,
+        now: SystemTime,
+    ) -> io::Result<()> {
+        let is_kept = |name: &String| {
+            [INCOMING, transfer_markers::FOLDER].contains(&&**name) || is_referenced(name)
+        };
+        let names =
+            entries_of(&self.folder).filter_map(|entry| entry.file_name().into_string().ok());
+        let names = Vec::from_iter(names.filter(|name| !is_kept(name)));
+        let mut unreferenced = self.unreferenced();
+        let before = std::mem::take(&mut *unreferenced);
+        let since = |name: &String| before.get(name).copied().unwrap_or(now);
+        unreferenced.extend(names.iter().map(|name| (name.clone(), since(name))));
+        drop(unreferenced);
+        for name in names {
+            // The lock is held until the file is gone, so that no upload relies on it meanwhile.
+            let unreferenced = self.unreferenced();
+            match unreferenced.get(&name).filter(|since| is_older_than(**since, grace, now)) {
+                None => {}
+                Some(_) if is_digest(&name) => fs::remove_file(self.folder.join(name))?,
+                Some(_) => fs::remove_dir_all(self.folder.join(name))?,
+            }
+        }
+        self.remove_expired_marks(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::durable_file::scratch::ScratchFolder;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn store_with_one_file(folder: &ScratchFolder) -> (FileStore, String) {
+        let store = FileStore::new(folder.path());
+        let digest = digest_of(&b"image"[..]).unwrap();
+        let staging = store.create_staging_dir("a").unwrap();
+        fs::write(staging.0.join(&digest), "other").unwrap();
+        assert!(store.commit_staged(&staging, &digest).is_err());
+        fs::write(staging.0.join(&digest), "image").unwrap();
+        store.commit_staged(&staging, &digest).unwrap();
+        (store, digest)
+    }
+
+    #[test]
+    fn a_file_is_removed_after_its_grace_period() {
+        let folder = ScratchFolder::new();
+        let (store, digest) = store_with_one_file(&folder);
+        let now = SystemTime::now();
+        for (hours, is_named, stays) in
+            [(0, false, true), (5, true, true), (6, false, true), (9, false, false)]
+        {
+            store.remove_expired_files(|_| is_named, 2 * HOUR, now + hours * HOUR).unwrap();
+            assert_eq!(store.has_intact_file(&digest), stays, "after {hours} h");
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_uploaded_again_gets_a_new_grace_period() {
+        let folder = ScratchFolder::new();
+        let (store, digest) = store_with_one_file(&folder);
+        let now = SystemTime::now();
+        store.remove_expired_files(|_| false, 2 * HOUR, now).unwrap();
+        store.restart_grace_period(&digest);
+        store.remove_expired_files(|_| false, 2 * HOUR, now + 3 * HOUR).unwrap();
+        assert!(store.has_intact_file(&digest));
+    }
+}

@@ -1,0 +1,102 @@
+//! A temporary file that is hashed while its bytes arrive from a client or another node.
+//!
+//! The hash is that of `ring`, because it is about twice as fast as that of `sha2` on processors
+//! without SHA instructions.
+
+use ring::digest::{Context, SHA256};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use tiebeam_proto::canonical::hex;
+
+/// Removes the file at this path when it is dropped. The file is gone already if it was renamed.
+#[derive(Debug)]
+pub struct TemporaryPath(PathBuf);
+
+impl TemporaryPath {
+    /// Creates a file with a new name in `folder`. The name begins with a dot.
+    pub fn create_in(folder: &Path) -> io::Result<(TemporaryPath, File)> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        TemporaryPath::create(folder.join(format!(".incoming.{}.{number}", std::process::id())))
+    }
+
+    fn create(path: PathBuf) -> io::Result<(TemporaryPath, File)> {
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        Ok((TemporaryPath(path), file))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryPath {
+    fn drop(&mut self) {
+        // The next start removes a leftover.
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+pub struct IncomingFile {
+    path: TemporaryPath,
+    file: File,
+    bytes: u64,
+    hash: Context,
+}
+
+impl std::fmt::Debug for IncomingFile {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} bytes in {}", self.bytes, self.path().display())
+    }
+}
+
+impl IncomingFile {
+    pub fn create_in(folder: &Path) -> io::Result<IncomingFile> {
+        TemporaryPath::create_in(folder).map(IncomingFile::new)
+    }
+
+    pub fn create(path: PathBuf) -> io::Result<IncomingFile> {
+        TemporaryPath::create(path).map(IncomingFile::new)
+    }
+
+    fn new((path, file): (TemporaryPath, File)) -> IncomingFile {
+        IncomingFile { path, file, bytes: 0, hash: Context::new(&SHA256) }
+    }
+
+    pub fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_all(chunk)?;
+        self.hash.update(chunk);
+        self.bytes += chunk.len() as u64;
+        Ok(())
+    }
+
+    pub fn path(&self) -> &Path {
+        self.path.path()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The SHA-256 of the bytes so far, in hex.
+    pub fn digest(&self) -> String {
+        hex(self.hash.clone().finish().as_ref())
+    }
+
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+/// The SHA-256 of everything that `reader` has, in hex.
+pub fn digest_of(mut reader: impl Read) -> io::Result<String> {
+    let mut hash = Context::new(&SHA256);
+    let mut chunk = vec![0; 1 << 16];
+    while let read @ 1.. = reader.read(&mut chunk)? {
+        hash.update(&chunk[..read]);
+    }
+    Ok(hex(hash.finish().as_ref()))
+}
