@@ -73,6 +73,16 @@ impl Client {
         self.block_on(self.inner.upload(from, to, progress))
     }
 
+    /// See [`crate::Client::upload_stream`].
+    pub fn upload_stream(
+        &self,
+        from: std::fs::File,
+        to: &str,
+        progress: impl Fn(u64, Option<u64>),
+    ) -> Result<u64, Error> {
+        self.block_on(self.inner.upload_stream(from, to, progress))
+    }
+
     /// See [`crate::Client::download`].
     pub fn download(
         &self,

@@ -28,6 +28,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The slowest rate at which the cluster is expected to spread an upload, in bytes a second.
 const REPLICATION_RATE_MIN: u64 = 5 << 20;
+/// The time that a node waits for the other nodes' copies.
+const COPY_WAIT: Duration = Duration::from_secs(60);
 /// The time that a node may take to fetch or verify a file of 16 GiB before it sends it.
 const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
 
@@ -104,7 +106,6 @@ impl Client {
     /// Tries each node in turn, until one succeeds or the time for retries is over.
     async fn try_each_node<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        may_repeat: impl Fn() -> bool,
         attempt: impl Fn(NodeAddress) -> F,
     ) -> Result<T, Error> {
         let until = Instant::now() + self.caller.timeouts.retry_for;
@@ -112,7 +113,7 @@ impl Client {
             let mut last = Error::NoAddress;
             for node in self.caller.roster.failover_order() {
                 match attempt(node).await {
-                    Err(error) if !error.retryable() || !may_repeat() => return Err(error),
+                    Err(error) if !error.retryable() => return Err(error),
                     // A node's own reason is more useful than that another one is down.
                     Err(Error::Unreachable { .. }) if matches!(last, Error::Transfer { .. }) => {}
                     Err(error) => last = error,
@@ -148,7 +149,7 @@ impl Client {
             if sent > before {
                 moved_at = Instant::now();
             }
-            let replication = Duration::from_secs(sent / REPLICATION_RATE_MIN);
+            let replication = COPY_WAIT + Duration::from_secs(sent / REPLICATION_RATE_MIN);
             if moved_at.elapsed()
                 > self.caller.timeouts.response_timeout.saturating_add(replication)
             {
@@ -158,8 +159,8 @@ impl Client {
     }
 
     /// Uploads a local file to `to`, which is `BUCKET/PATH`, and returns its size. When it returns,
-    /// every node that answers has the file. `progress` gets the bytes sent so far, and the size
-    /// unless `from` is a pipe.
+    /// every node that answers and has room has the file. `progress` gets the bytes sent so far,
+    /// and the size unless `from` is a pipe.
     ///
     /// # Errors
     /// [`Error::Transfer`] if the cluster refuses the file. After [`Error::Unreachable`] the file
@@ -179,28 +180,37 @@ impl Client {
         if metadata.is_dir() {
             return Err(unreadable(io::ErrorKind::IsADirectory.into()));
         }
+        let open = || async { tokio::fs::File::open(from).await.map_err(unreadable) };
+        if !metadata.is_file() {
+            return self.upload_stream(open().await?, to, progress).await;
+        }
         // The files in `/proc` have content, but the size 0.
-        let bytes = Some(metadata.len()).filter(|bytes| metadata.is_file() && *bytes > 0);
-        let sent = Arc::new(AtomicU64::new(0));
-        let is_started = std::sync::atomic::AtomicBool::new(false);
-        // The bytes of a pipe cannot be read again, so it gets one attempt on a node that answers.
-        let may_repeat = || metadata.is_file() || !is_started.load(Ordering::Relaxed);
-        let attempt = |node: NodeAddress| {
-            let sent = sent.clone();
-            let is_started = &is_started;
-            let progress = &progress;
-            let is_pipe = !metadata.is_file();
-            async move {
-                if is_pipe {
-                    self.caller.http_get(&node, "/health/live").await?;
-                }
-                let file = tokio::fs::File::open(from).await.map_err(unreadable)?;
-                is_started.store(true, Ordering::Relaxed);
-                sent.store(0, Ordering::Relaxed);
-                self.upload_to_node(&node, FileBody { file, bytes, sent }, to, progress).await
-            }
+        let bytes = Some(metadata.len()).filter(|bytes| *bytes > 0);
+        let progress = &progress;
+        let attempt = |node: NodeAddress| async move {
+            let body = FileBody { file: open().await?, bytes, sent: Arc::default() };
+            self.upload_to_node(&node, body, to, progress).await
         };
-        self.try_each_node(may_repeat, attempt).await
+        self.try_each_node(attempt).await
+    }
+
+    /// Like [`Client::upload`], for the rest of an open file, pipe or socket. Those bytes cannot be
+    /// read again, so there is one attempt, on a node that answers.
+    ///
+    /// # Errors
+    /// As for [`Client::upload`].
+    pub async fn upload_stream(
+        &self,
+        from: impl Into<tokio::fs::File>,
+        to: &str,
+        progress: impl Fn(u64, Option<u64>),
+    ) -> Result<u64, Error> {
+        let ping = |node: NodeAddress| async move {
+            self.caller.http_get(&node, "/health/live").await.map(|_| node)
+        };
+        let node = self.try_each_node(ping).await?;
+        let body = FileBody { file: from.into(), bytes: None, sent: Arc::default() };
+        self.upload_to_node(&node, body, to, &progress).await
     }
 
     /// Writes the file `from`, which is `BUCKET/PATH`, to `to`, and returns its size. `progress`
@@ -221,7 +231,7 @@ impl Client {
             let response = tokio::time::timeout(DOWNLOAD_HEAD_WAIT, request).await;
             Ok((response.map_err(|late| unreachable_error(&node, late))??, node))
         };
-        let (response, node) = self.try_each_node(|| true, open).await?;
+        let (response, node) = self.try_each_node(open).await?;
         let (head, mut body) = response.into_parts();
         let Some(etag) = head.headers.get(ETAG) else {
             return Err(Error::Transfer {

@@ -75,6 +75,9 @@ enum DaemonSubcommand {
         /// Add a PostgreSQL database of this name on all nodes; --exec gets TIEBEAM_DATABASE
         #[arg(long, value_name = "NAME")]
         database: Option<String>,
+        /// Do not print the cluster's addresses and files
+        #[arg(long, requires = "exec")]
+        quiet: bool,
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::DataDirCheckArguments),
@@ -146,7 +149,7 @@ fn main() -> ExitCode {
         }
         DaemonSubcommand::Join(args) => run_join(args),
         DaemonSubcommand::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
-        DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo, database } => {
+        DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo, database, quiet } => {
             match dev::run_dev_cluster(&dev::DevOptions {
                 nodes,
                 data,
@@ -155,6 +158,7 @@ fn main() -> ExitCode {
                 console,
                 demo,
                 database,
+                quiet,
             }) {
                 Ok(code) => code,
                 Err(error) => report_failure(&error),

@@ -17,6 +17,8 @@ pub mod nearest;
 pub mod outcome;
 pub mod params;
 pub mod pem;
+pub mod placeholders;
+pub mod plugin;
 pub mod proof;
 pub mod record;
 pub mod report;

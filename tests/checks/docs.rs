@@ -15,7 +15,8 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The checked documents, relative to the repository root.
-const DOCUMENTS: [&str; 24] = [
+const DOCUMENTS: [&str; 25] = [
+    "daemon/docs/files.md",
     "daemon/docs/tutorial.md",
     "daemon/docs/command-line.md",
     "daemon/docs/configuration.md",

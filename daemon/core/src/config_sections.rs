@@ -139,6 +139,12 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         "bucket_add, bucket_modify or bucket_delete",
         ConfigRollbackRule::External,
     ),
+    define_section(
+        crate::plugins::SECTION,
+        feature_level::PLUGINS,
+        "plugin_add or plugin_remove",
+        ConfigRollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.

@@ -47,10 +47,12 @@ pub const CHANGE_CONTROL: u32 = 12;
 pub const BACKUPS: u32 = 13;
 /// From this feature level on, there are buckets and their files.
 pub const FILES: u32 = 14;
+/// From this feature level on, there are plug-ins.
+pub const PLUGINS: u32 = 15;
 
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = FILES + 1;
+pub const NEXT: u32 = PLUGINS + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

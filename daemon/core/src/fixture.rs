@@ -71,7 +71,12 @@ pub fn command_ended_entry(result: &str) -> Body {
         result: result.into(),
         ..CommandRecord::default()
     };
-    Body::CommandEnded(Box::new(CommandEnded { job: 1, key: "run-n11".into(), record }))
+    Body::CommandEnded(Box::new(CommandEnded {
+        job: 1,
+        key: "run-n11".into(),
+        record,
+        sealed_result: None,
+    }))
 }
 
 /// The intent entry of job 1 for the command `run-n<node>` on this node.

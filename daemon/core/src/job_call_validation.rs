@@ -320,6 +320,9 @@ pub fn check_params(
         }
     }
     (declaration.precheck)(&params)?;
+    if let Some(job) = declaration.plugin {
+        job.check_values(&params)?;
+    }
     Ok(params)
 }
 

@@ -1,4 +1,4 @@
-//! The options that tie a job to a saved plan, a confirmation or a schedule.
+//! The options that tie a job to a saved plan, a confirmation, a schedule or a plug-in.
 //!
 //! A submission has them only from feature level [`crate::feature_level::CHANGE_CONTROL`] on.
 
@@ -19,4 +19,6 @@ pub struct JobControls {
     pub confirm_within_s: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<ScheduledRun>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<crate::plugins::PluginVersion>,
 }

@@ -226,6 +226,8 @@ pub struct JobDeclaration {
     pub targets: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<JobTargets, RpcError>,
     /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
+    /// The plug-in that declares the job.
+    pub plugin: Option<&'static crate::plugins::InstalledPluginJob>,
     /// The version that introduced the job.
     pub since: &'static str,
     /// The lowest feature level at which the job is available.
@@ -275,6 +277,7 @@ impl JobDeclaration {
         has_preview: false,
         targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
+        plugin: None,
         since: "0.1.0",
         since_level: 1,
     };
@@ -290,6 +293,18 @@ impl JobDeclaration {
         deadline_s: Some(3600),
         ..JobDeclaration::READ
     };
+
+    /// The locks of a call, whether the job is built in or a plug-in's.
+    pub fn locks_of_call(&self, state: &State, params: &Params) -> Vec<JobPathLock> {
+        self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
+    }
+
+    /// The declared deadline. A plug-in's job with batches gets its time limit once for each node.
+    pub fn deadline_of_call(&self, state: &State, params: &Params) -> Option<u64> {
+        let batches = if params.contains_key("batch") { state.members.len() as u64 } else { 1 };
+        let timeout_s = self.plugin.map_or(0, |job| job.spec.timeout_s);
+        self.deadline_s.map(|deadline_s| deadline_s + batches.saturating_sub(1) * timeout_s)
+    }
 
     /// The parameter of this name.
     pub fn find_param(&self, name: &str) -> Option<&'static Param> {

@@ -42,6 +42,7 @@ pub mod live_job;
 pub mod membership;
 pub mod node_observation;
 pub mod path_lock;
+pub mod plugins;
 pub mod raft_proposal;
 pub mod replicated_state;
 pub mod saved_plans;

@@ -75,6 +75,9 @@ pub struct JobNodeCommand {
     pub lost: bool,
     #[serde(default, skip_serializing_if = "DeviceCommandFlags::is_default")]
     pub terms: DeviceCommandFlags,
+    /// The result that the program wrote for the job, encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_result: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -314,6 +314,9 @@ pub struct CommandEnded {
     pub key: String,
     /// The command's entry in the job's record.
     pub record: CommandRecord,
+    /// The result that the program wrote for the job, encrypted. It never enters the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_result: Option<String>,
 }
 
 /// Finishes a job with `ExecutionMode::Long`.

@@ -27,7 +27,7 @@ const UNCONFIRMED_PER_USER_MAX: usize = 10;
 pub const IRREVERSIBLE_KEY: &str = "irreversible";
 pub(crate) const USER_DELETION: &str = "the deletion of a user";
 /// The nodes create and delete files by these sections, and a revert cannot bring files back.
-const SECTIONS_WITH_FILES: [&str; 4] = ["buckets", "databases", "firmware", "volumes"];
+const SECTIONS_WITH_FILES: [&str; 5] = ["buckets", "databases", "firmware", "plugins", "volumes"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnconfirmedChange {

@@ -412,24 +412,16 @@ impl ProbeTarget {
         template: &str,
         words: &BTreeMap<String, String>,
     ) -> Result<String, String> {
-        let mut pieces = template.split('{');
-        let mut text = pieces.next().unwrap_or_default().to_owned();
-        for piece in pieces {
-            let (key, rest) = piece.split_once('}').unwrap_or(("", piece));
+        tiebeam_proto::placeholders::expand(template, |key| {
             let value = match (key, key.strip_prefix("label:")) {
                 ("name", _) => Some(&self.name),
                 ("address", _) => Some(&self.address.host),
                 ("bmc", _) => self.bmc.as_ref().map(|bmc| &bmc.address.host),
                 (_, Some(label)) => self.labels.get(label),
-                _ if words.contains_key(key) => words.get(key),
-                _ => {
-                    text.extend(["{", piece]);
-                    continue;
-                }
+                _ => Some(words.get(key)?),
             };
-            text.extend([value.ok_or_else(|| format!("the device has no {key}"))?.as_str(), rest]);
-        }
-        Ok(text)
+            Some(value.cloned().ok_or_else(|| format!("the device has no {key}")))
+        })
     }
 }
 

@@ -107,7 +107,7 @@ pub fn admit_job_call<F: FaultInjector>(
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
     let is_read_only = kwargs.dry_run && declaration.kind == Kind::Act;
-    let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
+    let locks = if is_read_only { Vec::new() } else { declaration.locks_of_call(state, &params) };
     let needs = Arc::new(needs);
     let locks = locks.into();
     let call_digest = match kwargs.request_id {
@@ -130,6 +130,7 @@ pub fn admit_job_call<F: FaultInjector>(
         call_digest: (saves_plan || kwargs.plan.is_some())
             .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
         confirm_within_s: kwargs.confirm_within_s,
+        plugin: declaration.plugin.map(|job| job.plugin.clone()),
         ..JobControls::default()
     };
     Ok(AdmittedCall {
@@ -204,8 +205,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
     ) -> JobSubmission {
         let declaration = self.declaration;
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
-        let deadline_s =
-            self.kwargs.deadline_s.or(declaration.deadline_s).unwrap_or_else(default_s);
+        let declared_s = declaration.deadline_of_call(state, &self.params);
+        let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
         // Without the nonce, a short pruned record could be recovered from its hash by brute force.
         let stores_nonce =
             redacted.has_commitment || state.feature_level >= feature_level::RECORDED;

@@ -149,6 +149,8 @@ pub enum CommandAgentActionResult {
     Started,
     /// The command could not be started and did not run.
     StartFailed(String),
+    /// The node's own settings forbid the command.
+    StartRefused(String),
     /// The command's arguments cannot be decrypted with this node's keys.
     Sealed,
     /// The command ended with this result.
@@ -216,7 +218,12 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                 }
                 let (job, key) = self.command_id.clone();
                 let record = end.to_record(&key, self.node);
-                CommandAgentAction::Report(Box::new(CommandEnded { job, key, record }))
+                CommandAgentAction::Report(Box::new(CommandEnded {
+                    job,
+                    key,
+                    record,
+                    sealed_result: None,
+                }))
             }
             CommandTrackerStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
             CommandTrackerStage::RetryLater if self.is_in_doubt(state) => {
@@ -252,6 +259,9 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
             // prevents the daemon from starting it.
             (Stage::Start, ActionResult::StartFailed(why)) => {
                 Stage::FenceUnstarted(none(CommandOutcomeKind::Failed, why))
+            }
+            (Stage::Start, ActionResult::StartRefused(why)) => {
+                Stage::FenceUnstarted(none(CommandOutcomeKind::Refused, why))
             }
             (Stage::Start, ActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();

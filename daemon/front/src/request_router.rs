@@ -134,6 +134,20 @@ pub(super) async fn drain_and_respond(
     answer
 }
 
+/// The endpoint at this path, if this port serves it.
+fn find_endpoint(
+    scope: HttpEndpointScope,
+    path: &str,
+    has_console: impl Fn() -> bool,
+) -> Option<RoutedHttpEndpoint> {
+    RoutedHttpEndpoint::from_path(path).filter(|found| match found {
+        RoutedHttpEndpoint::Metrics => true,
+        _ if scope == HttpEndpointScope::Metrics => false,
+        RoutedHttpEndpoint::Console(_) | RoutedHttpEndpoint::ConsoleRpc => has_console(),
+        _ => true,
+    })
+}
+
 async fn route_request(
     connection: &Arc<HttpConnection>,
     parts: Parts,
@@ -143,15 +157,7 @@ async fn route_request(
         return Box::pin(bucket_endpoint::handle_request(connection, &parts, path, body)).await;
     }
     let has_console = || connection.shared.service.console_cookie_name().is_some();
-    let found = RoutedHttpEndpoint::from_path(parts.uri.path())
-        .filter(|found| {
-            !matches!(found, RoutedHttpEndpoint::Console(_) | RoutedHttpEndpoint::ConsoleRpc)
-                || has_console()
-        })
-        .filter(|found| {
-            connection.role != HttpEndpointScope::Metrics || *found == RoutedHttpEndpoint::Metrics
-        });
-    let Some(found) = found else {
+    let Some(found) = find_endpoint(connection.role, parts.uri.path(), has_console) else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
         return drain_and_respond(&parts, body, http_response::text(StatusCode::NOT_FOUND, line))
             .await;

@@ -140,9 +140,10 @@ async fn serve_tls(
     slot: ConnectionPermit,
 ) {
     let has_permit = matches!(slot, ConnectionPermit::Client(_));
+    let port = (tls, scope);
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
-        arrival = accept_tls_connection(stream, address, (tls, scope), &shared, has_permit) => arrival,
+        arrival = accept_tls_connection(stream, address, port, &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
         (Ok(TlsHandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {

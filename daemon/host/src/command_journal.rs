@@ -79,6 +79,11 @@ impl CommandDir {
         self.folder.join("output.end")
     }
 
+    /// The file with the checked result of the program, until that is in the log.
+    pub fn result_path(&self) -> PathBuf {
+        self.folder.join("result")
+    }
+
     /// The marker file that exists once a stop was requested.
     pub fn stop_marker_path(&self) -> PathBuf {
         self.folder.join("stop")

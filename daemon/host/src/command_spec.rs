@@ -10,6 +10,7 @@
 //! environment or a file.
 
 use super::CommandRunnerError;
+use super::sandbox::Sandbox;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -58,6 +59,7 @@ pub struct CommandSpec {
     pub stdin_is_secret: bool,
     /// Whether processes that outlive the program are left running instead of being killed.
     pub leave_running: bool,
+    pub sandbox: Option<Sandbox>,
 }
 
 impl CommandSpec {
@@ -75,6 +77,7 @@ impl CommandSpec {
             secrets: Vec::new(),
             stdin_is_secret: false,
             leave_running: false,
+            sandbox: None,
         }
     }
 
@@ -169,6 +172,8 @@ pub(crate) struct LaunchSpec {
     /// The program's limit of open files. Defaults to the shim's own limit.
     #[serde(default)]
     pub open_files_max: Option<u64>,
+    #[serde(default)]
+    pub sandbox: Option<Sandbox>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

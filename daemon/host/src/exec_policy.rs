@@ -138,6 +138,7 @@ impl NodeCommandPolicy {
             cgroup: None,
             parent: 0,
             open_files_max: open_file_limit::original_limit(),
+            sandbox: spec.sandbox.clone(),
         })
     }
 

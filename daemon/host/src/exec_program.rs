@@ -10,6 +10,7 @@
 use super::{
     command_journal::CommandDir,
     command_spec::{LaunchSpec, read_shim_frame},
+    sandbox::is_landlock_available,
 };
 use nix::{
     sys::{
@@ -23,7 +24,7 @@ use std::{
     ffi::CString,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
-    os::{fd::AsFd, unix::process::CommandExt},
+    os::{fd::AsFd, unix::fs::fchown, unix::process::CommandExt},
     path::Path,
     process::{Command, ExitCode},
 };
@@ -68,10 +69,21 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
         super::open_file_limit::lower_limit(limit)
             .map_err(error_context("the limit of open files"))?;
     }
+    let shares_user = !launch.account.change && launch.account.uid != 0;
+    let sandbox = launch.sandbox.as_ref().filter(|_| shares_user || is_landlock_available());
+    let scopes_signals = shares_user || launch.account.name == "nobody";
+    let rules = sandbox.map(|sandbox| sandbox.build_rules(scopes_signals)).transpose();
+    let rules = rules.map_err(error_context("the rules of Landlock"))?;
     change_user(&launch)?;
     // Prevent setuid programs (sudo, or ping without capabilities) from granting privileges to a
     // command.
     prctl::set_no_new_privs().map_err(error_context("no_new_privs"))?;
+    if let Some(rules) = rules {
+        let status = rules.restrict_self().map_err(error_context("Landlock"))?;
+        if status.ruleset == landlock::RulesetStatus::NotEnforced {
+            return Err("this kernel does not enforce Landlock".to_owned());
+        }
+    }
     // Set the parent-death signal after changing the user, because that change clears it. The
     // signal never comes if the shim has already exited, so check the parent next.
     prctl::set_pdeathsig(Signal::SIGKILL).map_err(error_context("the parent-death signal"))?;
@@ -121,6 +133,12 @@ fn build_command(launch: &LaunchSpec) -> Command {
         .env("USER", &launch.account.name)
         .env("LOGNAME", &launch.account.name)
         .envs(&launch.env);
+    if let Some(sandbox) = &launch.sandbox {
+        command
+            .env("HOME", sandbox.home())
+            .env("TMPDIR", sandbox.temporary_folder())
+            .env("TIEBEAM_RESULT", sandbox.result_file());
+    }
     command
 }
 
@@ -132,6 +150,11 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     let name = CString::new(account.name.as_str()).map_err(error_context("the user's name"))?;
     let uid = Uid::from_raw(account.uid);
     let gid = Gid::from_raw(account.gid);
+    // A program opens `/dev/stdin`, `/dev/stdout` and `/dev/stderr` anew, which needs the right to
+    // these two pipes.
+    for pipe in [io::stdin().as_fd(), io::stdout().as_fd()] {
+        fchown(pipe, Some(account.uid), None).map_err(error_context("the owner of the pipes"))?;
+    }
     initgroups(&name, gid).map_err(error_context("the user's groups"))?;
     setresgid(gid, gid, gid).map_err(error_context("the user's group"))?;
     setresuid(uid, uid, uid).map_err(error_context("the user"))

@@ -30,6 +30,11 @@ pub mod open_file_limit;
 mod output_capture;
 mod process_tree;
 mod procfs;
+mod program_result;
+mod resource_limits;
+pub mod run_folder;
+pub mod sandbox;
+mod sandbox_watch;
 mod shim_supervisor;
 mod start_command;
 mod stdin_writer;
@@ -62,6 +67,7 @@ use std::{
 };
 use tiebeamd_store::blobs::BlobStore;
 use tiebeamd_store::durable_file::sync_folder_io;
+use zeroize::Zeroizing;
 
 /// Maximum number of concurrent commands on a node. Each costs a shim, a program and two pipes.
 pub const COMMANDS_MAX: usize = 256;
@@ -299,6 +305,29 @@ impl LocalCommandRunner {
         let dir = self.command_dir(job, key)?;
         let why = why.to_owned();
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
+    }
+
+    /// The result that an ended command's program wrote, as JSON. It may hold secrets.
+    pub fn read_program_result(
+        &self,
+        job: &str,
+        key: &str,
+    ) -> Result<Option<Zeroizing<Vec<u8>>>, CommandRunnerError> {
+        let path = self.command_dir(job, key)?.result_path();
+        match fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            read => read
+                .map(|bytes| Some(Zeroizing::new(bytes)))
+                .map_err(CommandRunnerError::wrap_file_error("read", &path)),
+        }
+    }
+
+    /// Removes a program's result from the disk, after it has reached the log.
+    pub fn remove_program_result(&self, job: &str, key: &str) {
+        if let Ok(dir) = self.command_dir(job, key) {
+            // A leftover is removed together with the command's journal.
+            let _ = fs::remove_file(dir.result_path());
+        }
     }
 
     /// Reads at most [`TAIL_BYTES`] of a command's output, starting at `offset`. The chunk is empty

@@ -15,6 +15,7 @@ use super::command_spec::{
 use super::output_capture::{OutputCapture, Redactor};
 use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
 use super::procfs::ProcessIdentity;
+use super::sandbox_watch::SandboxWatch;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
 use nix::sys::{
     prctl,
@@ -190,6 +191,7 @@ struct CommandSupervisor<'a> {
     kill_at: Option<Instant>,
     exit: Option<(ChildExit, Instant)>,
     leave_running: bool,
+    sandbox: Option<SandboxWatch>,
 }
 
 impl<'a> CommandSupervisor<'a> {
@@ -243,6 +245,7 @@ impl<'a> CommandSupervisor<'a> {
         let output = dir.output_path();
         let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
+        let sandbox = SandboxWatch::begin(&request.launch, &request.secrets)?;
         let redactor = Redactor::new(request.secrets, secret_input);
         let capture = OutputCapture::create(&output, end, request.output_bytes_max, redactor)?;
         let started = Instant::now();
@@ -265,6 +268,7 @@ impl<'a> CommandSupervisor<'a> {
             kill_at: None,
             exit: None,
             leave_running: request.leave,
+            sandbox,
         })
     }
 
@@ -280,6 +284,9 @@ impl<'a> CommandSupervisor<'a> {
             self.stdin.write_nonblocking();
             self.read_output();
             self.enforce_deadlines();
+            if let Some(sandbox) = &mut self.sandbox {
+                sandbox.enforce_limits(&self.tree);
+            }
         }
         let remark = self.kill_or_detach_leftovers();
         // Limit the final read, because a process outside the tree may hold the pipe and keep
@@ -320,7 +327,8 @@ impl<'a> CommandSupervisor<'a> {
             polled.push(PollFd::new(pipe, PollFlags::OUT));
         }
         let linger = self.exit.and_then(|(_, at)| at.checked_add(LINGER));
-        let next = [self.deadline, self.kill_at, linger].into_iter().flatten().min();
+        let measure_at = self.sandbox.as_ref().map(|sandbox| sandbox.measure_at);
+        let next = [self.deadline, self.kill_at, linger, measure_at].into_iter().flatten().min();
         let time = next.map(|at| at.saturating_duration_since(Instant::now()));
         let time = time.and_then(|time| Timespec::try_from(time).ok());
         // Ignore the result of `poll`, including `EINTR`. Each operation that follows checks for
@@ -397,6 +405,12 @@ impl<'a> CommandSupervisor<'a> {
         let exit = self.exit.map(|(exit, _)| exit);
         let (status, signal) = exit.map_or((None, None), |exit| (exit.status, exit.signal));
         let captured = self.capture.finish();
+        // A job shows remarks in place of the status, but leftovers do not explain a failure.
+        let rest = rest.map(|rest| match (status, signal) {
+            (Some(status @ 1..), _) => format!("exit status {status}; {rest}"),
+            (_, Some(signal)) => format!("ended by signal {signal}; {rest}"),
+            _ => rest,
+        });
         let mut remarks: Vec<String> = captured.write_error.into_iter().chain(rest).collect();
         let refusal = fs::read_to_string(self.dir.launch_error_path()).unwrap_or_default();
         let launched = refusal.trim().is_empty();
@@ -406,10 +420,14 @@ impl<'a> CommandSupervisor<'a> {
         if self.stop == Some(CommandStopCause::External) {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
+        remarks.extend(self.sandbox.as_ref().and_then(SandboxWatch::warning));
+        let failure = self.sandbox.and_then(|sandbox| sandbox.finish(self.dir).err());
+        let is_sound = launched && failure.is_none();
+        remarks.splice(..0, failure);
         let result = match (self.stop, status) {
             (Some(CommandStopCause::Timeout), _) => CommandOutcomeKind::Timeout,
             (Some(CommandStopCause::Cancelled), _) => CommandOutcomeKind::Cancelled,
-            (None, Some(0)) if launched => CommandOutcomeKind::Ok,
+            (None, Some(0)) if is_sound => CommandOutcomeKind::Ok,
             (None | Some(CommandStopCause::External), _) => CommandOutcomeKind::Failed,
         };
         let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);

@@ -1,6 +1,8 @@
-//! The list of all jobs.
+//! The catalogue: the built-in jobs, and those of a cluster's plug-ins.
 
+use crate::error::JobError;
 use crate::job_definition::Job;
+use crate::plugin_declarations;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::RequiredRights;
 use tiebeam_core::{State, bucket_files, feature_level};
@@ -124,6 +126,10 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::permit_issue::JOB,
     &crate::devices::permit_list::JOB,
     &crate::devices::permit_revoke::JOB,
+    &crate::plugins::plugin_add::JOB,
+    &crate::plugins::plugin_lookup::INFO,
+    &crate::plugins::plugin_lookup::LIST,
+    &crate::plugins::plugin_remove::JOB,
     &crate::storage::remote_volume::ADD,
     &crate::storage::remote_volume::INFO,
     &crate::storage::remote_volume::LIST,
@@ -161,7 +167,7 @@ pub static JOBS: &[&Job] = &[
     &crate::history::what_happened::JOB,
 ];
 
-/// Finds a public job by name.
+/// Finds a built-in public job by name.
 pub fn find_job(name: &str) -> Option<&'static Job> {
     JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
 }
@@ -179,14 +185,44 @@ pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
     find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 
-/// The jobs that are available at this feature level, sorted by name.
-pub fn jobs_at_level(level: u32) -> impl Iterator<Item = &'static Job> {
-    JOBS.iter().copied().filter(move |job| job.declaration.since_level <= level)
+/// The built-in jobs of the cluster's feature level and the jobs of its plug-ins, sorted by name.
+pub fn available_jobs(state: &State) -> Vec<&'static Job> {
+    let built_in = JOBS.iter().filter(|job| job.declaration.since_level <= state.feature_level);
+    let plugins = tiebeam_core::plugins::plugin_names(&state.config).into_iter();
+    let of_plugins = plugins.flat_map(|name| plugin_declarations::jobs_of(&state.config, &name));
+    let mut jobs = Vec::from_iter(built_in.copied().chain(of_plugins));
+    jobs.sort_by_key(|job| job.declaration.name);
+    jobs
 }
 
-/// The job of this name, if a cluster at this feature level has it.
-pub fn find_job_at_level(name: &str, level: u32) -> Option<&'static Job> {
-    find_job(name).filter(|job| job.declaration.since_level <= level)
+/// The job of this name among [`available_jobs`].
+pub fn find_available_job(state: &State, name: &str) -> Option<&'static Job> {
+    let built_in = find_job(name).filter(|job| job.declaration.since_level <= state.feature_level);
+    built_in.or_else(|| plugin_declarations::find_plugin_job(&state.config, name))
+}
+
+/// The definition with which a scheduled job runs. A plug-in's job keeps the version of the
+/// revision on which it was scheduled.
+///
+/// # Errors
+/// The definition for which the job was admitted is gone.
+pub fn find_live_job(state: &State, live: &tiebeam_core::Job) -> Result<&'static Job, JobError> {
+    let name = &live.record.name;
+    let Some(admitted) = live.controls.as_ref().and_then(|controls| controls.plugin.as_ref())
+    else {
+        let gone = || JobError::Indeterminate("this version has no such job any more".to_owned());
+        return find_job_or_internal(name).ok_or_else(gone);
+    };
+    let found = plugin_declarations::find_plugin_job(state.base_config_of(live), name);
+    let is_admitted =
+        |job: &&Job| job.declaration.plugin.is_some_and(|own| own.plugin == *admitted);
+    // A stale plan moves the job to a newer revision after its program has run.
+    let has_run = !live.commands.is_empty();
+    let rebased = || plugin_declarations::find_job_of_version(admitted, name).filter(|_| has_run);
+    found.filter(is_admitted).or_else(rebased).ok_or_else(|| {
+        let plugin = &admitted.name;
+        JobError::Conflict(format!("the plug-in {plugin} has changed since the call; call again"))
+    })
 }
 
 /// The access rights that a job with these parameters requires. The job's log entry carries them.

@@ -25,6 +25,7 @@ use tiebeam_databases::node_requests::VolumeNodeRequest;
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
+use tiebeam_proto::plugin::{PluginManifest, ProgramResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -71,11 +72,29 @@ pub struct CommandRequest {
     /// An operation on a data volume to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Box<VolumeNodeRequest>>,
+    /// Makes `argv` the program of a plug-in, which the node unpacks and isolates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<Box<PluginCommand>>,
     /// The policy for a device request, such as whether the request expires. The policy is stored
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
     #[serde(skip)]
     pub terms: DeviceCommandFlags,
+}
+
+/// One run of a plug-in's program. The node adds its own name and the plug-in's configuration.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct PluginCommand {
+    pub plugin: String,
+    pub archive: FileContent,
+    /// The program's standard input, without `node` and `config`.
+    pub input: Params,
+    /// The names of the secret parameters.
+    pub secret_params: Vec<String>,
+    pub writes: Vec<String>,
+    pub may_merge: bool,
+    pub memory_mib: u64,
+    pub processes: u64,
 }
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.
@@ -247,6 +266,8 @@ pub trait World: Send + Sync {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    /// The result that the program of an ended command wrote, if it wrote one.
+    fn program_result(&self, key: &str) -> BoxFuture<'static, Result<ProgramResult, JobError>>;
     /// The running job's own entry in the latest replicated state. `None` for a job that completes
     /// in a single log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
@@ -431,7 +452,7 @@ pub trait DatabaseAccess: Send + Sync {
     fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
 }
 
-/// The bytes of the buckets' files, which State does not hold.
+/// The bytes of the buckets' files and plug-ins, which State does not hold.
 pub trait FileAccess: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
     fn store_on_majority(
@@ -440,6 +461,19 @@ pub trait FileAccess: Send + Sync {
     ) -> BoxFuture<'static, Result<FileContent, JobError>>;
     /// Whether the master has no copy of this file, and got none from the nodes that answer.
     fn is_missing(&self, path: &str) -> bool;
+    /// Asks a node whether it has stored every listed file. A node that does not answer has not.
+    fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool>;
+    /// Checks a plug-in's archive, and returns its declaration.
+    fn read_plugin(
+        &self,
+        archive: FileContent,
+    ) -> BoxFuture<'static, Result<PluginManifest, JobError>>;
+    /// Asks a node whether it would run a plug-in. Returns the system user, or the reason why not.
+    fn plugin_user_on(
+        &self,
+        node: u32,
+        plugin: String,
+    ) -> BoxFuture<'static, Result<String, String>>;
     /// The port of the master's `files.listen`.
     fn bucketfs_port(&self) -> Option<u16>;
 }

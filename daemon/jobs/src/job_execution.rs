@@ -1,5 +1,6 @@
 //! Calls a job's function, with the rules for dry runs and saved plans that all acts share.
 
+use crate::plugin_run;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
@@ -15,14 +16,14 @@ pub async fn run_job_to_result(job: &Job, run: Run, dry_run: bool) -> JobPlan {
         && run.state().feature_level >= feature_level::CHANGE_CONTROL;
     if !saves_targets {
         let result = match check_planned_targets(job, &run) {
-            Ok(()) => (job.run)(run.clone()).await,
+            Ok(()) => call_function(job, &run, dry_run).await,
             Err(error) => Err(error),
         };
         return run.into_plan(result, dry_run);
     }
     let targets = resolve_targets(job, &run);
     let result = match &targets {
-        Ok(_) if job.declaration.has_preview => (job.run)(run.clone()).await,
+        Ok(_) if job.declaration.has_preview => call_function(job, &run, dry_run).await,
         Ok(_) => Ok(Value::Null),
         Err(error) => Err(error.clone()),
     };
@@ -33,7 +34,17 @@ pub async fn run_job_to_result(job: &Job, run: Run, dry_run: bool) -> JobPlan {
     plan
 }
 
+async fn call_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
+    match job.declaration.plugin {
+        Some(installed) => plugin_run::run_plugin_job(run, installed, dry_run).await,
+        None => (job.run)(run.clone()).await,
+    }
+}
+
 fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
+    if let Some(installed) = job.declaration.plugin {
+        return plugin_run::targets(run, installed);
+    }
     Ok((job.declaration.targets)(&run.state(), run.principal(), run.params())?)
 }
 

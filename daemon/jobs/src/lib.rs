@@ -11,6 +11,7 @@
 //! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
 //! each other, although `firmware` and `storage` build on `devices`.
 
+mod app_section_writes;
 mod backup_stores;
 mod catalogue;
 mod certificates;
@@ -35,14 +36,17 @@ mod node_batches;
 mod node_selector;
 mod nodes;
 pub mod plan_lookup;
+mod plugin_declarations;
+mod plugin_run;
+mod plugins;
 pub mod reserved_names;
 pub mod schedules;
 mod storage;
 mod users;
 
 pub use catalogue::{
-    JOBS, declared_rights, find_job, find_job_at_level, find_job_or_internal, jobs_at_level,
-    rights_with_permit_scope,
+    JOBS, available_jobs, declared_rights, find_available_job, find_job, find_job_or_internal,
+    find_live_job, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
 pub use environment_traits::{CommandRequest, World};

@@ -98,7 +98,11 @@ pub(crate) fn selects_single_node(wanted: Option<&Value>) -> bool {
 /// Returns the nodes that the parameter `field` selects, except suspended ones. Warns about the
 /// nodes that it skips.
 pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
-    let nodes = nodes_from_param(run, field)?;
+    without_suspended(run, nodes_from_param(run, field)?)
+}
+
+/// Drops the suspended nodes with a warning. Fails if none is left.
+pub(crate) fn without_suspended(run: &Run, nodes: Vec<u32>) -> Result<Vec<u32>, JobError> {
     let (suspended, active): (Vec<u32>, Vec<u32>) =
         nodes.into_iter().partition(|node| is_suspended(run, *node));
     if active.is_empty() {

@@ -7,8 +7,7 @@
 use tiebeam_proto::RpcError;
 
 /// Exact reserved names, sorted for binary search.
-const NAMES: [&str; 6] =
-    ["plugin_add", "plugin_list", "plugin_remove", "token_issue", "token_list", "token_revoke"];
+const NAMES: [&str; 3] = ["token_issue", "token_list", "token_revoke"];
 
 /// Retired job names, each with the job that replaces it. Current job names use the word `node`
 /// only for a cluster member, and `device` for a managed machine.
@@ -105,6 +104,16 @@ pub fn reserved_name_error(name: &str) -> RpcError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_plugin_can_have_the_first_word_of_a_built_in_or_reserved_job() {
+        let built_in = crate::JOBS.iter().map(|job| job.declaration.name);
+        let retired = REPLACED.into_iter().chain(UNSUPPORTED).map(|(name, _)| name);
+        for name in built_in.chain(NAMES).chain(FAMILIES).chain(retired) {
+            let word = name.split('_').next().unwrap();
+            assert!(tiebeam_proto::plugin::check_plugin_name(word).is_err(), "{name}");
+        }
+    }
     use tiebeam_proto::ErrorCode;
 
     #[test]

@@ -30,7 +30,7 @@ pub async fn run_site_program(
     if argv
         .iter()
         .zip(&program.argv)
-        .any(|(word, own)| word.starts_with('-') && own.starts_with('{'))
+        .any(|(word, own)| tiebeam_proto::placeholders::injects_option(own, word))
     {
         return Err(DeviceCheckFailureKind::Refused
             .into_failure("a placeholder would begin an argument with `-`"));

@@ -131,6 +131,8 @@ pub struct Authenticator {
     /// `cache`, so that an entry can never count as a verified password.
     audited: VerifiedCredentialCache,
     throttle: Mutex<LoginThrottle>,
+    /// The slots of logins to buckets, which must not use up those of users.
+    bucket_throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
     /// Successful logins. They have their own buffer, so that failures cannot displace them.
@@ -160,6 +162,7 @@ impl Authenticator {
             cache: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             audited: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
+            bucket_throttle: Mutex::default(),
             failures: Mutex::default(),
             logins: Mutex::default(),
             observations,
@@ -310,20 +313,22 @@ impl Authenticator {
         LoginDenied::Credentials
     }
 
-    /// Throttles and audits a login to a bucket, whose password the caller has compared.
+    /// Throttles and audits a login to a bucket, whose password the caller has compared. Run it in
+    /// a task of its own, so that a client cannot end the delay by going away.
     ///
     /// # Errors
     /// The password is wrong, or the source has too many wrong ones in progress.
     pub async fn conclude_bucket_login(
         &self,
-        user: &str,
+        (user, password_key): (&str, &str),
         credential_revision: u64,
         is_right: bool,
         source: &str,
     ) -> Result<AuthenticatedCaller, LoginDenied> {
         let network = SourceNetwork::from_source(source);
         // A wrong password holds its slot during the delay, because no slow hash limits guessing.
-        let slot = LoginThrottleSlotGuard::begin(&self.throttle, user, &network).await;
+        let login = format!("{user} {password_key}");
+        let slot = LoginThrottleSlotGuard::begin(&self.bucket_throttle, &login, &network).await;
         let _slot = slot.ok_or(LoginDenied::Busy)?;
         if !is_right {
             return Err(self.reject_after_delay(user, &network, source, Instant::now()).await);

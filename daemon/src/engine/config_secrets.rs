@@ -2,7 +2,9 @@
 
 use super::Engine;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tiebeam_core::{State, config_tree};
+use zeroize::Zeroizing;
 
 /// Decrypts the secret at these path segments, and parses it. Returns `None` if there is none, or
 /// if this node has not fetched the cluster key yet.
@@ -14,4 +16,45 @@ pub fn open_secret<T: DeserializeOwned>(
     let sealed = state.config.get_by_segments(segments)?.to_sealed_value();
     let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;
     serde_json::from_slice(plain.expose()).ok()
+}
+
+/// Spells a text as Python's `json.dumps` does.
+fn escape_non_ascii(text: &str) -> String {
+    let spell = |unit: u16| match u8::try_from(unit) {
+        Ok(ascii @ ..0x7f) => char::from(ascii).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    text.encode_utf16().map(spell).collect()
+}
+
+/// Adds each text and number in a secret value to `texts`, also as JSON spells it.
+pub fn collect_secret_texts(secret: &Value, texts: &mut Vec<Zeroizing<String>>) {
+    match secret {
+        Value::String(text) => {
+            let quoted = secret.to_string();
+            let escaped = quoted.get(1..quoted.len() - 1).unwrap_or_default();
+            let spellings = [text.clone(), escaped.to_owned(), escape_non_ascii(escaped)];
+            texts.extend(spellings.map(Zeroizing::new));
+        }
+        Value::Number(number) => texts.push(Zeroizing::new(number.to_string())),
+        Value::Array(items) => items.iter().for_each(|item| collect_secret_texts(item, texts)),
+        Value::Object(members) => members.values().for_each(|it| collect_secret_texts(it, texts)),
+        Value::Null | Value::Bool(_) => {}
+    }
+}
+
+/// Replaces the sealed secrets in a value of the configuration by their plain values, and adds
+/// those to `texts`. Returns `None` if this node lacks a key.
+pub fn open_all_secrets(
+    engine: &Engine,
+    value: &mut Value,
+    texts: &mut Vec<Zeroizing<String>>,
+) -> Option<()> {
+    if let Some(sealed) = config_tree::sealed_ciphertext(value) {
+        *value = serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
+        collect_secret_texts(value, texts);
+        return Some(());
+    }
+    let mut members = value.as_object_mut().into_iter().flat_map(|members| members.values_mut());
+    members.try_for_each(|member| open_all_secrets(engine, member, texts))
 }

@@ -12,6 +12,8 @@ pub mod machine_id;
 pub mod node_cert_checks;
 pub mod node_identity;
 pub mod observation_spool;
+pub mod plugin_archive;
+pub mod plugin_folder;
 pub mod raft_disk;
 pub mod secret_wrapper;
 pub mod self_restart;

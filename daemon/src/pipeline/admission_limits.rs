@@ -13,6 +13,8 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 /// Parameters up to this estimated size count towards no byte limit, because the limit on the
 /// number of jobs already bounds their total.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
+const FULL_DISK: &str = "the disk of this node is full";
+const NEARLY_FULL_DISK: &str = "the disk of this node is nearly full";
 const REMEDIES_FOR_A_FULL_DISK: [&str; 3] = ["bucket_delete", "file_delete", "master_change"];
 
 /// Checks the limits that apply to every recorded job.
@@ -29,16 +31,20 @@ pub fn check_admission(
     charge_read_parameter_quota(engine, state, call)
 }
 
+pub fn is_disk_refusal(error: &RpcError) -> bool {
+    [FULL_DISK, NEARLY_FULL_DISK].contains(&error.message.as_str())
+}
+
 fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError> {
     if engine.space.is_exhausted() {
-        return Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is full")
+        return Err(RpcError::new(ErrorCode::TooBusy, FULL_DISK)
             .hint("make room; reads with `volatile` go on, for they leave no record"));
     }
     let is_remedy = REMEDIES_FOR_A_FULL_DISK.contains(&call.declaration.name);
     if call.declaration.kind == Kind::Read || is_remedy || engine.space.has_enough_space() {
         return Ok(());
     }
-    Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is nearly full")
+    Err(RpcError::new(ErrorCode::TooBusy, NEARLY_FULL_DISK)
         .hint("make room, or lower disk.free_bytes_min; reads go on"))
 }
 

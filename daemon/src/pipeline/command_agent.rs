@@ -6,6 +6,7 @@ use crate::background::output_replication::replicate;
 use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use crate::local::keys::cluster_key::random_bytes;
+use crate::pipeline::plugin_command::{self, PluginStartError};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::feature_level;
 use tiebeam_core::live_job::{JobNodeCommand, parse_job_id};
-use tiebeam_core::raft_proposal::Body;
+use tiebeam_core::raft_proposal::{Body, CommandEnded};
 use tiebeam_executor::command_agent::{
     CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
@@ -128,15 +129,8 @@ async fn perform_agent_action(
             let stopped = engine.host.stop(id, key).await;
             stopped.map_or_else(|error| warned("stop", error), |()| CommandAgentActionResult::Done)
         }
-        CommandAgentAction::Report(mut ended) => {
-            let ran = ended.record.started.is_some();
-            ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
-            if !ended.record.output.is_empty() {
-                ended.record.salt = output_salt(engine);
-            }
-            CommandAgentActionResult::Reported(
-                propose_via_master(engine, Body::CommandEnded(ended)).await,
-            )
+        CommandAgentAction::Report(ended) => {
+            CommandAgentActionResult::Reported(report_end(engine, id, ended).await)
         }
         CommandAgentAction::Sleep(us) => {
             tokio::time::sleep(Duration::from_micros(us)).await;
@@ -144,6 +138,27 @@ async fn perform_agent_action(
         }
         CommandAgentAction::Leave => CommandAgentActionResult::Done,
     }
+}
+
+/// Completes a command's end with what only this node knows, and returns whether it is in the log.
+async fn report_end(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) -> bool {
+    let ran = ended.record.started.is_some();
+    ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
+    let key = ended.key.clone();
+    let Ok(written) = engine.host.read_program_result(job, &key) else { return false };
+    let Ok(sealed) = written.map(|json| engine.keys.cluster.seal(&json)).transpose() else {
+        return false;
+    };
+    let has_result = sealed.is_some();
+    ended.sealed_result = sealed;
+    if has_result || !ended.record.output.is_empty() {
+        ended.record.salt = output_salt(engine);
+    }
+    let is_logged = propose_via_master(engine, Body::CommandEnded(ended)).await;
+    if is_logged && has_result {
+        engine.host.remove_program_result(job, &key);
+    }
+    is_logged
 }
 
 /// Generates a random salt for the hash of a command's output, so that an erased output cannot be
@@ -197,9 +212,24 @@ async fn start_command(
     command: &JobNodeCommand,
 ) -> CommandAgentActionResult {
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
-    let Some(mut start) = build_command_start(engine, tracker.job_id(), command).await else {
+    let opened = engine.keys.cluster.open(&command.spec).ok();
+    let request = opened.and_then(|plain| serde_json::from_slice(plain.expose()).ok());
+    let Some(mut request): Option<CommandRequest> = request else {
         return CommandAgentActionResult::Sealed;
     };
+    let plugin = request.plugin.take();
+    let mut start = build_command_start(engine, tracker.job_id(), command, request).await;
+    if let Some(plugin) = plugin {
+        match plugin_command::prepare(engine, *plugin, &mut start).await {
+            Ok(()) => {}
+            Err(PluginStartError::Refused(why)) => {
+                return CommandAgentActionResult::StartRefused(why);
+            }
+            Err(PluginStartError::Failed(why)) => {
+                return CommandAgentActionResult::StartFailed(why);
+            }
+        }
+    }
     if command.terms.expires
         && let Err(why) = super::device_request_deadline::apply_master_deadline(
             engine,
@@ -220,9 +250,8 @@ async fn build_command_start(
     engine: &Engine,
     id: &str,
     command: &JobNodeCommand,
-) -> Option<CommandStartRequest> {
-    let opened = engine.keys.cluster.open(&command.spec).ok()?;
-    let request: CommandRequest = serde_json::from_slice(opened.expose()).ok()?;
+    request: CommandRequest,
+) -> CommandStartRequest {
     let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
     spec.env = request.env.clone();
     spec.cwd = request.cwd.as_ref().map(PathBuf::from);
@@ -247,14 +276,14 @@ async fn build_command_start(
         (None, None) if request.own => CommandProgramOrigin::Declared,
         (None, None) => CommandProgramOrigin::Caller,
     };
-    Some(CommandStartRequest {
+    CommandStartRequest {
         job: id.to_owned(),
         key: command.key.clone(),
         epoch: command.epoch,
         digest: command.digest.clone(),
         origin: authority,
         spec,
-    })
+    }
 }
 
 /// Periodically deletes the old command journals of archived jobs. The journals of commands with an

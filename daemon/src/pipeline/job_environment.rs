@@ -5,12 +5,10 @@ use super::child_job;
 use super::leadership_transfer::transfer_leadership;
 use super::node_command::{self, log_internal_error};
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
-use crate::background::certificates::served_certificate;
 use crate::background::health;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::{history_scan, record_lookup};
-use crate::local::secret_wrapper::Secret;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::job_progress::ProgressUpdate;
 use futures_util::future::BoxFuture;
@@ -31,14 +29,15 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::{
-    CertificateInput, CheckedCertificate, ChildJobRequest, CommandRequest, DaemonInstance,
-    DerivedSecret, SealedSecret, SupportArchiveRequest, World, WrittenSupportArchive,
+    ChildJobRequest, CommandRequest, DaemonInstance, SupportArchiveRequest, World,
+    WrittenSupportArchive,
 };
 use tiebeam_jobs::environment_traits::{
     Clock, ClusterAccess, DatabaseAccess, DeviceAccess, FileAccess, HistoryAccess, SecretsAccess,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
+use tiebeam_proto::plugin::ProgramResult;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -82,7 +81,7 @@ pub struct LiveJobHandle {
 /// The `World` through which one run of a job function reaches the daemon.
 pub struct JobWorld {
     pub(super) engine: Arc<Engine>,
-    facts: JobNonceAndLiveJob,
+    pub(super) facts: JobNonceAndLiveJob,
     pub(super) is_dry_run: bool,
 }
 
@@ -161,8 +160,16 @@ impl World for JobWorld {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let engine = self.engine.clone();
-        let live = self.require_live_non_dry_run_job();
+        // A plug-in may preview its own act, because the node lets such a run write nowhere.
+        let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
+        let live = self.facts.live.clone().filter(|_| is_confined);
+        let live = live.map_or_else(|| self.require_live_non_dry_run_job(), Ok);
         Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
+    }
+
+    fn program_result(&self, key: &str) -> BoxFuture<'static, Result<ProgramResult, JobError>> {
+        let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
+        Box::pin(node_command::open_program_result(self.engine.clone(), sealed))
     }
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
@@ -258,70 +265,6 @@ impl Clock for JobWorld {
         Box::pin(async move {
             wait.await;
         })
-    }
-}
-
-impl SecretsAccess for JobWorld {
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            let password = Arc::new(Secret::new(password));
-            let hashed = engine.auth.password_service().hash(password).await;
-            hashed.map_err(|error| JobError::Failed(error.to_string()))
-        })
-    }
-
-    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
-        crate::auth::check_imported_hash(hash).map_err(|error| JobError::Failed(error.to_string()))
-    }
-
-    fn seal(&self, path: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
-        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        let keys = &self.engine.keys.cluster;
-        let text =
-            keys.seal(&plain).map_err(|error| log_internal_error("seal a secret", &error))?;
-        let digest = keys
-            .secret_commitment(&self.facts.nonce, path.as_str(), &plain)
-            .map_err(|error| log_internal_error("commit to a secret", &error))?;
-        Ok(SealedSecret { text, digest })
-    }
-
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
-        let keys = &self.engine.keys.cluster;
-        let nonce = self.facts.nonce.clone();
-        let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
-        let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
-        DerivedSecret { hash: hash.unwrap_or_default(), nonce }
-    }
-
-    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
-        let keys = &self.engine.keys.cluster;
-        let secret = keys.derive_one_time_secret(purpose, subject, &self.facts.nonce);
-        Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
-    }
-
-    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
-        let keys = &self.engine.keys.cluster;
-        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        // A removed node still has the older cluster keys, so a secret that is encrypted with an
-        // older key must be encrypted again.
-        keys.is_sealed_with_newest_key(sealed)
-            && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
-    }
-
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
-        served_certificate::validate_certificate(&self.engine, offer)
-    }
-
-    fn certificates(&self) -> Value {
-        served_certificate::describe_certificates(&self.engine)
-    }
-
-    fn ca_fingerprint(&self) -> Result<String, JobError> {
-        let facts = served_certificate::describe_certificates(&self.engine);
-        let found = facts["authority"]["fingerprint"].as_str();
-        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
-        found.ok_or_else(|| JobError::failed("the CA certificate cannot be read"))
     }
 }
 

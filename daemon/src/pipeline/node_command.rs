@@ -16,6 +16,7 @@ use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_executor::node_command_steps::{self, CommandNodeLiveness, NextCommandStep};
 use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
+use tiebeam_proto::plugin::ProgramResult;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tokio::time::Instant;
@@ -87,6 +88,19 @@ pub async fn run_node_command(
             }
         }
     }
+}
+
+/// Decrypts the result that a command's program wrote. No result is the same as an empty one.
+pub async fn open_program_result(
+    engine: Arc<Engine>,
+    sealed: Option<String>,
+) -> Result<ProgramResult, JobError> {
+    let Some(sealed) = sealed else { return Ok(ProgramResult::default()) };
+    super::wait_for_job_stop_or_key::wait_for_cluster_key(&engine.keys.cluster, &sealed).await;
+    let plain = engine.keys.cluster.open(&sealed);
+    let plain = plain.map_err(|error| log_internal_error("open the program's result", &error))?;
+    serde_json::from_slice(plain.expose())
+        .map_err(|_| JobError::failed("the program's result cannot be read"))
 }
 
 /// Proposes to expire the device request if the cluster time `due_us` has passed, then sleeps for

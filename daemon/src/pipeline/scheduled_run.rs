@@ -32,7 +32,7 @@ pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
         Err(why) => why,
     };
     let Ok(caller) = submit::internal_call_context(engine, run.user()) else { return };
-    let job = tiebeam_jobs::find_job(&run.schedule.job);
+    let job = tiebeam_jobs::find_available_job(&engine.applied.state(), &run.schedule.job);
     let unknown = JobDeclaration { name: "unknown", ..JobDeclaration::MODIFY };
     let submission = refused_run_submission(
         &engine.applied.state(),

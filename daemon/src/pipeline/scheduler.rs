@@ -133,9 +133,13 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
     let view = run.state_seen_by_job().clone();
     let indeterminate =
         |why: &str| JobPlan::unsuccessful(view.revision, Outcome::Indeterminate, why);
-    let Some(found) = tiebeam_jobs::find_job_or_internal(&job.record.name) else {
-        return indeterminate("this version has no such job any more");
+    let latest = engine.applied.state();
+    let live = latest.jobs.get(&job.sequence).unwrap_or(&job);
+    let found = match tiebeam_jobs::find_live_job(&latest, live) {
+        Ok(found) => found,
+        Err(gone) => return JobPlan::unsuccessful(view.revision, gone.outcome(), gone.to_string()),
     };
+    drop(latest);
     let (give_up, given_up) = watch::channel(false);
     let facts = JobNonceAndLiveJob {
         nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),

@@ -41,12 +41,14 @@ struct AdmittedCallWithJobDefinition {
 /// Looks up a job definition by name. Returns `unknown_job` if no such job exists at the cluster's
 /// feature level.
 pub fn find_job_definition(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
-    tiebeam_jobs::find_job_at_level(name, engine.applied.state().feature_level).ok_or_else(|| {
+    let state = engine.applied.state();
+    tiebeam_jobs::find_available_job(&state, name).ok_or_else(|| {
         if reserved_names::is_reserved_job_name(name) {
             return reserved_names::reserved_name_error(name);
         }
         let sanitized: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
-        let names = tiebeam_jobs::JOBS.iter().map(|job| job.declaration.name);
+        let names =
+            tiebeam_jobs::available_jobs(&state).into_iter().map(|job| job.declaration.name);
         let suggestion = nearest(&sanitized, names).map(|job| format!("did you mean `{job}`? "));
         RpcError::new(ErrorCode::UnknownJob, format!("there is no job {sanitized:?}"))
             .field("name")

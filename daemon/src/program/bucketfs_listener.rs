@@ -19,20 +19,32 @@ fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
 impl BucketFsListener {
     /// # Errors
     /// The new address cannot be bound. The old listener stays then.
-    pub fn follow_settings(
+    pub async fn follow_settings(
         &self,
         engine: &Engine,
         front: &ApiServer,
     ) -> Result<(), DaemonRunError> {
         let wanted = engine.settings.load().files.listen;
-        if lock(&self.0).as_ref().map(|(address, _)| *address) == wanted {
+        let current = lock(&self.0).as_ref().map(|(address, _)| *address);
+        if current == wanted {
             return Ok(());
         }
         let serve = |address| match bind(address) {
             Ok(listener) => Ok((address, front.serve_bucketfs(listener, engine.tls.clone()))),
             Err(error) => Err(DaemonRunError::Listen(address, error)),
         };
-        let new = wanted.map(serve).transpose()?;
+        // Two addresses with one port may overlap, so the old one is given up first.
+        let overlapping = current.filter(|old| wanted.is_some_and(|new| new.port() == old.port()));
+        let old = lock(&self.0).take_if(|_| overlapping.is_some());
+        if let Some((_, listener)) = old {
+            listener.close();
+            listener.wait_until_ended().await;
+        }
+        let new = wanted.map(serve).transpose().inspect_err(|_| {
+            if let Some(old) = overlapping {
+                *lock(&self.0) = serve(old).ok();
+            }
+        })?;
         self.close();
         *lock(&self.0) = new;
         Ok(())

@@ -53,6 +53,8 @@ pub struct DevOptions {
     pub demo: bool,
     /// The name of a database to create on all nodes.
     pub database: Option<String>,
+    /// Whether to print nothing but what `exec` prints.
+    pub quiet: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -174,7 +176,7 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
     if options.database.is_some() && !has_postgres {
         return Err(DevClusterError::NoPostgres);
     }
-    if std::io::stderr().is_terminal() {
+    if std::io::stderr().is_terminal() && !options.quiet {
         eprintln!("starting a cluster in {}", cluster.folder.path.display());
     }
     if options.demo {
@@ -200,7 +202,9 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
         cluster.signals.run_unless_stopped(demo.populate(&client))??;
     }
     let json_file = cluster.write_dev_json()?;
-    cluster.print_usage_hints(options, &json_file);
+    if !options.quiet {
+        cluster.print_usage_hints(options, &json_file);
+    }
     match &options.exec {
         Some(command) => cluster.run_user_command(command, &json_file),
         None => node_process::wait_for_shutdown(&mut cluster.nodes, &mut cluster.signals),
@@ -536,6 +540,7 @@ mod tests {
             data: None,
             listen: listen.parse().expect("an address"),
             exec: None,
+            quiet: false,
         }
     }
 

@@ -123,25 +123,13 @@ async fn serve_until_shutdown(
     start_firmware_server(&engine).await?;
     let listening = start_listeners(&engine.data, &settings, &engine.tls, &front).await?;
     let bucketfs = BucketFsListener::default();
-    bucketfs.follow_settings(&engine, &front)?;
+    bucketfs.follow_settings(&engine, &front).await?;
     record_startup_event(&engine);
     background_tasks::spawn_background_loops(&engine, &node.raft, ssl_revision);
-    notify_systemd("READY=1");
-    background_tasks::spawn_supervised(
-        &engine,
-        "systemd-status",
-        report_role_to_systemd(engine.clone()),
-    );
-    tracing::info!(
-        // Scripts wait for this log line. Its tracing target is set explicitly, so that the line
-        // stays the same if this code moves to another module.
-        target: "tiebeamd::node",
-        node = engine.identity.node_id,
-        listen = %engine.settings.load().listen,
-        applied = engine.applied.state().applied,
-        "ready"
-    );
-    signals.wait_for_shutdown(|| reload_settings(&engine, &flags, &bucketfs, &front)).await;
+    announce_ready(&engine);
+    signals
+        .wait_for_shutdown(async || reload_settings(&engine, &flags, &bucketfs, &front).await)
+        .await;
     announce_stop(&engine);
     listening.iter().for_each(ListenerHandle::close);
     bucketfs.close();
@@ -154,6 +142,24 @@ async fn serve_until_shutdown(
     front.shut_down_gracefully().await;
     stop_node(node).await;
     Ok(())
+}
+
+fn announce_ready(engine: &Arc<Engine>) {
+    notify_systemd("READY=1");
+    background_tasks::spawn_supervised(
+        engine,
+        "systemd-status",
+        report_role_to_systemd(engine.clone()),
+    );
+    tracing::info!(
+        // Scripts wait for this log line. Its tracing target is set explicitly, so that the line
+        // stays the same if this code moves to another module.
+        target: "tiebeamd::node",
+        node = engine.identity.node_id,
+        listen = %engine.settings.load().listen,
+        applied = engine.applied.state().applied,
+        "ready"
+    );
 }
 
 /// Reports a clean stop to systemd, the history and the peers.
@@ -325,7 +331,7 @@ async fn serve_in_damaged_mode(
     let signals = DaemonSignals::install()?;
     let listening = start_listeners(data, &settings, &tls, &front).await?;
     notify_systemd(&status);
-    signals.wait_for_shutdown(|| {}).await;
+    signals.wait_for_shutdown(async || {}).await;
     notify_systemd("STOPPING=1");
     for one in &listening {
         one.close();
@@ -394,18 +400,18 @@ impl DaemonSignals {
     }
 
     /// Waits for SIGTERM or Ctrl-C; SIGHUP calls `reload`.
-    async fn wait_for_shutdown(mut self, reload: impl Fn()) {
+    async fn wait_for_shutdown(mut self, reload: impl AsyncFn()) {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => return,
                 _ = self.interrupt.recv() => return,
-                _ = self.hangup.recv() => reload(),
+                _ = self.hangup.recv() => reload().await,
             }
         }
     }
 }
 
-fn reload_settings(
+async fn reload_settings(
     engine: &Engine,
     flags: &[(&str, String)],
     bucketfs: &BucketFsListener,
@@ -423,7 +429,7 @@ fn reload_settings(
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
-    if let Err(error) = bucketfs.follow_settings(engine, front) {
+    if let Err(error) = bucketfs.follow_settings(engine, front).await {
         tracing::error!(error = %report::chain(&error), "files.listen stays as it was");
     }
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");

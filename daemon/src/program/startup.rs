@@ -145,13 +145,12 @@ impl DaemonStartupBuilder {
 
     fn start_node(
         self,
-        stored: NodeStorage,
+        NodeStorage { keys, recovered, alone, history }: NodeStorage,
         host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
         members: PeerNetwork,
     ) -> Result<RunningNode, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
-        let NodeStorage { keys, recovered, alone, history } = stored;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
             .map_err(DaemonRunError::Certificates)?;
         let observations = Arc::new(ObservationSpool::open(&data));

@@ -125,9 +125,9 @@ impl DaemonApiService for ClientRpcService {
                 "job_info" | "job_result" | "job_output" | "job_history" | "job_file"
             );
         }
-        let level = self.engine().applied.state().feature_level;
-        let job = super::rpc_methods::requested_job_name(params)
-            .and_then(|name| tiebeam_jobs::find_job_at_level(name, level));
+        let job = super::rpc_methods::requested_job_name(params).and_then(|name| {
+            tiebeam_jobs::find_available_job(&self.engine().applied.state(), name)
+        });
         job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
     }
 
@@ -155,7 +155,7 @@ impl DaemonApiService for ClientRpcService {
     fn is_job(&self, name: &str) -> bool {
         // Treat a reserved name as a job name, so that the call proceeds and then fails with the
         // specific error for reserved names.
-        tiebeam_jobs::find_job_at_level(name, self.engine().applied.state().feature_level).is_some()
+        tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
             || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
     }
 

@@ -1,20 +1,39 @@
-//! Answers the other members' requests for stored files.
+//! Answers the other members' requests for stored files and plug-ins.
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
-use crate::background::file_replication::fetch::{self, ChunkRoute, FILE_ROUTE, FileStoreError};
+use crate::background::file_replication::fetch::{
+    self, ChunkRoute, FILE_ROUTE, FileStoreError, IMAGE_ROUTE,
+};
 use crate::background::file_replication::{majority, with_file_store};
 use crate::cluster::peer::PeerId;
 use crate::engine::Engine;
 use bytes::Bytes;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use std::sync::Arc;
 
-pub(super) async fn serve_chunk(
-    engine: &Engine,
-    route: ChunkRoute,
-    digest: &str,
-    at: &str,
+pub(super) async fn route_request(
+    engine: Arc<Engine>,
+    from: PeerId,
+    route: (&Method, &[&str]),
+    body: &[u8],
 ) -> PeerResponse {
+    match route {
+        (&Method::GET, ["image", digest, at]) => {
+            serve_chunk(&engine, IMAGE_ROUTE, digest, at).await
+        }
+        (&Method::GET, ["file", digest, at]) => serve_chunk(&engine, FILE_ROUTE, digest, at).await,
+        (&Method::POST, ["file-store"]) => store(engine, from, body).await,
+        (&Method::POST, ["file-copy"]) => make_copy(&engine, body).await,
+        (&Method::GET, ["has-all-files"]) => has_all_files(&engine).await,
+        (&Method::GET, ["plugin-user", plugin]) => {
+            let user = crate::pipeline::plugin_command::plugin_user(&engine, plugin);
+            plain_response(StatusCode::OK, serde_json::json!(user).to_string())
+        }
+        _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
+    }
+}
+
+async fn serve_chunk(engine: &Engine, route: ChunkRoute, digest: &str, at: &str) -> PeerResponse {
     let digest = digest.to_owned();
     let at = at.parse().unwrap_or(u64::MAX);
     let bytes = route.chunk_bytes as u64;
@@ -25,7 +44,7 @@ pub(super) async fn serve_chunk(
 }
 
 /// Fetches a file that is being uploaded to the asking member.
-pub(super) async fn store(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
+async fn store(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(content) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
@@ -38,7 +57,11 @@ pub(super) async fn store(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> Pee
     }
 }
 
-pub(super) async fn make_copy(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
+async fn has_all_files(engine: &Engine) -> PeerResponse {
+    plain_response(StatusCode::OK, fetch::has_all_files(engine).await.to_string())
+}
+
+async fn make_copy(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
     let Ok(request) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };

@@ -5,7 +5,6 @@
 //! that report its own results and observations.
 
 use super::peer_file_requests;
-use crate::background::file_replication::fetch::{FILE_ROUTE, IMAGE_ROUTE};
 use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerId, PeerMessageHandler};
 use crate::cluster::stop_notice::PeerShutdownNotice;
@@ -174,22 +173,14 @@ async fn route_peer_request(
             plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
         }
         (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
-        (&Method::GET, ["image", digest, at]) => {
-            peer_file_requests::serve_chunk(&engine, IMAGE_ROUTE, digest, at).await
-        }
-        (&Method::GET, ["file", digest, at]) => {
-            peer_file_requests::serve_chunk(&engine, FILE_ROUTE, digest, at).await
-        }
         (&Method::GET, ["ping"]) => plain_response(StatusCode::OK, Bytes::new()),
-        (&Method::POST, ["file-store"]) => peer_file_requests::store(engine, from, &body).await,
-        (&Method::POST, ["file-copy"]) => peer_file_requests::make_copy(&engine, &body).await,
         (&Method::GET, ["time-left", job, key]) => {
             serve_device_request_deadline(&engine, job, key).await
         }
         (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
-        _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
+        route => peer_file_requests::route_request(engine, from, route, &body).await,
     }
 }
 

@@ -58,6 +58,11 @@ impl BucketFolder {
         is_real_directory(&self.0.join(INCOMING)) && is_real_directory(&self.0.join(name))
     }
 
+    pub fn has_private_bucket(&self, name: &str) -> bool {
+        let is_private = |found: fs::Metadata| found.permissions().mode() & 0o777 != PUBLIC_MODE;
+        self.has_bucket(name) && fs::symlink_metadata(self.0.join(name)).is_ok_and(is_private)
+    }
+
     /// Creates the folder, unless it exists.
     ///
     /// # Errors
@@ -70,8 +75,7 @@ impl BucketFolder {
             let folder = self.0.display();
             return Err(io::Error::other(format!("{folder} has other files; move them away")));
         }
-        let missing = Vec::from_iter(self.0.ancestors().take_while(|folder| !folder.exists()));
-        missing.into_iter().rev().try_for_each(|folder| set_directory(folder, PUBLIC_MODE))?;
+        crate::durable_file::create_readable_dirs(&self.0)?;
         set_directory(&self.0.join(INCOMING), 0o700)
     }
 

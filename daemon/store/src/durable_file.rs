@@ -56,6 +56,18 @@ pub fn ensure_dir(path: &Path, mode: u32) -> Result<(), DurableFileWriteError> {
     }
 }
 
+/// Creates a directory and its missing parents so that every user can enter them.
+///
+/// # Errors
+/// A directory cannot be created.
+pub fn create_readable_dirs(path: &Path) -> io::Result<()> {
+    let missing = Vec::from_iter(path.ancestors().take_while(|folder| !folder.is_dir()));
+    missing
+        .into_iter()
+        .rev()
+        .try_for_each(|folder| ensure_dir(folder, 0o755).map_err(|it| it.source))
+}
+
 /// Writes a file that must not exist yet.
 ///
 /// # Errors

@@ -26,7 +26,8 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 12] = [
+const SHARED_BY_JOBS: [&str; 15] = [
+    "app_section_writes",
     "backup_stores",
     "data_volumes",
     "database_handle",
@@ -37,6 +38,8 @@ const SHARED_BY_JOBS: [&str; 12] = [
     "node_batches",
     "node_selector",
     "plan_lookup",
+    "plugin_declarations",
+    "plugin_run",
     "reserved_names",
     "environment_traits",
 ];

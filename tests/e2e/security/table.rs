@@ -112,7 +112,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 150] = [
+const JOBS: [(&str, JobAccess); 154] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -228,6 +228,10 @@ const JOBS: [(&str, JobAccess); 150] = [
     ("permit_issue", JobAccess::Administrators),
     ("permit_list", JobAccess::Everybody),
     ("permit_revoke", JobAccess::Administrators),
+    ("plugin_add", JobAccess::Administrators),
+    ("plugin_info", JobAccess::Administrators),
+    ("plugin_list", JobAccess::Administrators),
+    ("plugin_remove", JobAccess::Administrators),
     ("remote_volume_add", JobAccess::Administrators),
     ("remote_volume_info", JobAccess::Administrators),
     ("remote_volume_list", JobAccess::Administrators),

@@ -70,7 +70,7 @@ impl Request {
             ..CommandRecord::default()
         };
         sim.site().trace(format!("job {job}: {key} is reported with {status:?}"));
-        let ended = CommandEnded { job: *job, key: key.clone(), record };
+        let ended = CommandEnded { job: *job, key: key.clone(), record, sealed_result: None };
         sim.site().apply(Body::CommandEnded(Box::new(ended)));
     }
 

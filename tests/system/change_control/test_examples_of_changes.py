@@ -12,6 +12,7 @@ from change_control.examples import Coverage, Examples
 from lab import databases
 from lab.cluster import Node, lacking, own_address, wait_for
 from lab.neighbour import certificate
+from lab.plugins import EXAMPLES
 from lab.site import open_site
 
 coverage = Coverage("modify")
@@ -84,6 +85,13 @@ def test_buckets_and_files(examples, cluster):
     change_each(examples, "file_put file_delete")
     examples.observe = lambda: None
     examples.change("bucket_delete")
+
+
+@covers("plugin_add", "plugin_remove")
+def test_plugins(examples, cluster):
+    cluster.cli("plugin", "add", EXAMPLES / "disk")
+    change_each(examples, "plugin_remove plugin_add")
+    examples.run("plugin_remove")
 
 
 @covers("schedule_add", "schedule_pause", "schedule_resume", "schedule_remove")

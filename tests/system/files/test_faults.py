@@ -113,6 +113,19 @@ def test_a_node_that_was_off_and_a_late_joiner_get_every_file(make_cluster):
     print(f"{absent.name} and {joiner.name} have all {len(files)} files")
 
 
+def test_a_node_with_the_last_copy_is_not_removed(make_cluster):
+    cluster = make_cluster(3, settings=file_settings)
+    add_bucket(cluster, "b")
+    keeper, content = follower(cluster), os.urandom(1000)
+    put(cluster, keeper, "b/x", content)
+    keeper.kill9()
+    for node in cluster.nodes:
+        if node is not keeper:
+            stored(node, content).unlink()
+    ended = cluster.exec("node_remove", nid=keeper.id)
+    assert (ended.name, "files" in ended.description) == ("DECLINED", True), ended
+
+
 def damage(path):
     with path.open("r+b") as file:
         file.write(b"damage")

@@ -82,7 +82,24 @@ def put_in_parallel(cluster, count):
         list(pool.map(put_small_files, addresses, [cluster.ca_file] * CLIENTS, shares))
 
 
-def test_small_files(make_cluster):
+def sync_like_three_nodes(folder, number):
+    """Each node syncs the stored file, its directory, and the copy."""
+    directory = os.open(folder, os.O_RDONLY)
+    for at in range(6):
+        with open(folder / f"{number}.{at}", "wb", buffering=0) as file:
+            file.write(os.urandom(1024))
+            os.fsync(file.fileno())
+        if at % 2:
+            os.fsync(directory)
+    os.close(directory)
+
+
+def test_small_files(make_cluster, tmp_path):
+    with ProcessPoolExecutor(CLIENTS) as pool:
+        took = seconds(
+            lambda: list(pool.map(sync_like_three_nodes, [tmp_path] * 1000, range(1000)))
+        )
+    print(f"the syncs alone allow {1000 / took:.0f} files a second")
     cluster = make_cluster(3, settings=file_settings)
     add_bucket(cluster, "b")
     print(f"{3000 / seconds(lambda: put_in_parallel(cluster, 3000)):.0f} files of 1 KiB a second")

@@ -11,6 +11,7 @@ from .cluster import PATIENCE, lacking, need, wait_for
 from .neighbour import printed_by
 
 CHECKOUT = Path(__file__).parents[3]
+LANDLOCK_CALLS = ["create_ruleset", "add_rule", "restrict_self"]
 INSIDE = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
 
 
@@ -51,6 +52,8 @@ class Container:
         name = f"tiebeam-{secrets.token_hex(4)}"
         argv = [need("systemd-nspawn"), "--quiet", "--register=no", "--keep-unit", "--boot"]
         argv += ["--console=pipe", f"--machine={name}", f"--bind-ro={shared}:/mnt", "-D", self.root]
+        # Debian 12's nspawn forbids Landlock, which a real machine has.
+        argv += [f"--system-call-filter=landlock_{call}" for call in LANDLOCK_CALLS]
         network = beside and f"--network-namespace-path=/proc/{beside.leader}/ns/net"
         self._lay_out(stack, folder)
         # In one cgroup, each systemd would take the services of the others for its own.

@@ -15,7 +15,7 @@ from lab.demo import JOB_ID, open_demo, steps
 
 DOCS = Path(__file__).parents[3] / "daemon/docs"
 PAGES = ["tutorial", "configuration", "command-line", "devices", "acts", "firmware", "feeds"]
-PAGES += ["change-control", "databases", "running-databases"]
+PAGES += ["change-control", "databases", "running-databases", "files", "adding-a-job"]
 
 
 # These commands only read, and may show a busy machine's delays for a moment.

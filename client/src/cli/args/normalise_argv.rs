@@ -17,6 +17,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// Commands that take inline YAML.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
+const COMMANDS_WITH_JOBS: [&str; 2] = ["bucket", "plugin"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 
@@ -82,7 +83,11 @@ fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
     // that command. Prefixes such as `device` and `job` are also the first words of job names.
     let is_command = nearest(noun, commands)
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
-    if is_word(noun) && !noun.contains('_') && is_word(verb) && !is_command {
+    // These commands leave the verbs that they lack to the jobs: `bucket add`, `plugin list`.
+    let group = root.find_subcommand(noun).filter(|_| COMMANDS_WITH_JOBS.contains(&noun.as_str()));
+    let is_job_verb =
+        group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
+    if is_word(noun) && !noun.contains('_') && is_word(verb) && (!is_command || is_job_verb) {
         let name = format!("{noun}_{}", verb.replace('-', "_"));
         words.splice(at..at + 2, [name]);
     }

@@ -10,6 +10,7 @@ use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::fs::{self, File};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 /// Upload, download, list and delete the files that every node keeps
@@ -24,7 +25,7 @@ pub struct BucketCommand {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum BucketSubcommand {
-    /// Upload a file; when the command ends, every node that answers has it
+    /// Upload a file; when the command ends, every node that answers and has room has it
     Put {
         /// The local file, or - for standard input
         #[arg(value_name = "FILE")]
@@ -86,9 +87,15 @@ fn put(session: &mut CliSession, from: &Path, to: &str) -> Result<(), CliError> 
         Some(name) => format!("{}/{name}", to.trim_end_matches('/')),
         None => return Err(CliError::usage_with_hint("the file has no name", "give BUCKET/PATH")),
     };
-    let from = if is_stdin { Path::new("/dev/stdin") } else { from };
     let bar = TransferProgressBar::new("copying to the other nodes");
-    let bytes = session.client()?.upload(from, &path, |done, total| bar.update(done, total))?;
+    let progress = |done, total| bar.update(done, total);
+    let bytes = if is_stdin {
+        let unreadable = |source| CliError::File { what: "read", path: from.to_owned(), source };
+        let stdin = std::io::stdin().as_fd().try_clone_to_owned().map_err(unreadable)?;
+        session.client()?.upload_stream(stdin.into(), &path, progress)?
+    } else {
+        session.client()?.upload(from, &path, progress)?
+    };
     drop(bar);
     print_transfer(session, &path, bytes)
 }

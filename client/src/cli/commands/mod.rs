@@ -19,6 +19,7 @@ pub mod jobs;
 pub mod login;
 pub mod man_pages;
 pub mod plan_and_apply;
+pub mod plugin;
 pub mod result;
 pub mod result_printer;
 pub mod show;
@@ -56,7 +57,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 29] = [
+pub static COMMANDS: [SubcommandEntry; 30] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
@@ -77,6 +78,7 @@ pub static COMMANDS: [SubcommandEntry; 29] = [
     subcommand_entry::<status::ClusterStatusCommand>(),
     subcommand_entry::<databases::DatabasesCommand>(),
     subcommand_entry::<bucket::BucketCommand>(),
+    subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<console::OpenConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),

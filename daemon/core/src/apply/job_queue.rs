@@ -213,6 +213,12 @@ impl State {
         self.release_base_config(before);
     }
 
+    /// The configuration on which a running job was scheduled.
+    pub fn base_config_of(&self, job: &crate::live_job::Job) -> &crate::ConfigTree {
+        let base = self.bases.get(&job.record.scheduling.base_revision);
+        base.map_or(&self.config, |(_, config)| config)
+    }
+
     /// Retains the configuration of `revision` for a job that was scheduled on that revision.
     /// Retained configurations are reference-counted.
     pub(super) fn retain_base_config(&mut self, revision: u64) {

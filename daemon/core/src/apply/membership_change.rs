@@ -199,7 +199,12 @@ mod tests {
             result: "refused".into(),
             ..Default::default()
         };
-        let ended = crate::raft_proposal::CommandEnded { job: 1, key: "run-n12".into(), record };
+        let ended = crate::raft_proposal::CommandEnded {
+            job: 1,
+            key: "run-n12".into(),
+            record,
+            sealed_result: None,
+        };
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let proposal = Proposal { header, body: Body::CommandEnded(Box::new(ended)) };
         state.apply(state.applied + 1, 1, Some(&proposal));
@@ -224,7 +229,7 @@ mod tests {
                 result: result.into(),
                 ..Default::default()
             };
-            let ended = CommandEnded { job: 1, key: "run-n12".into(), record };
+            let ended = CommandEnded { job: 1, key: "run-n12".into(), record, sealed_result: None };
             Body::CommandEnded(Box::new(ended))
         };
         apply_next_entry(&mut state, ended("indeterminate"));

@@ -71,6 +71,7 @@ impl State {
             ended: !is_member,
             lost: false,
             terms: intent.terms,
+            sealed_result: None,
         });
         // Refuse the command if its node was removed meanwhile, because that node would never
         // report a result.
@@ -102,6 +103,7 @@ impl State {
             return ApplyResult::Done;
         };
         job.commands[at].ended = true;
+        job.commands[at].sealed_result.clone_from(&ended.sealed_result);
         let stored_bytes: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
         let log = entry.with_entry_index_appended(&job.record.commands[at].log);
         let mut record = CommandRecord { log, ..ended.record.clone() };

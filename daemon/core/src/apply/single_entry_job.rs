@@ -113,6 +113,9 @@ impl State {
         }
         let mut job = Job::from_submission(submission, sequence, self.clock_us);
         self.use_plan(&mut job);
+        if let Some(plugin) = submission.controls.as_ref().and_then(|them| them.plugin.as_ref()) {
+            job.add_to_result_plan("plugin", serde_json::json!(plugin));
+        }
         job
     }
 

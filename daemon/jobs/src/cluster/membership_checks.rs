@@ -82,6 +82,31 @@ pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), Job
     check_online_majority(run, &remaining).await
 }
 
+/// Declines unless a majority of the other voters has every file of the buckets.
+pub(crate) async fn check_files_without(run: &Run, node: u32) -> Result<(), JobError> {
+    if run.state().files.is_empty() {
+        return Ok(());
+    }
+    let mut lacking = Vec::from_iter(run.state().voters().map(|(voter, _)| voter));
+    lacking.retain(|voter| *voter != node);
+    let lacking_max = lacking.len().saturating_sub(1) / 2;
+    for _ in 0..POLLS_MAX {
+        let asked = lacking.iter().map(|voter| run.world().files().has_all_files(*voter));
+        let mut answers = futures_util::future::join_all(asked).await.into_iter();
+        lacking.retain(|_| answers.next() != Some(true));
+        if lacking.len() <= lacking_max {
+            return Ok(());
+        }
+        run.clock().sleep(POLL_EVERY_MS).await;
+    }
+    let names = Vec::from_iter(lacking.iter().map(|voter| run.state().node_name(*voter)));
+    Err(JobError::Declined(format!(
+        "node {node} may have the last copy of a file, because files are missing on {}: wait \
+         until they have fetched them, see `problems`, or give force: true",
+        names.join(", ")
+    )))
+}
+
 /// Declines unless a majority of these voters is online. Polls briefly first, because a new master
 /// has not heard from every node yet.
 pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {

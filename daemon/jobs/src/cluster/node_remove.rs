@@ -46,8 +46,9 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "remove the node even if too few voters would remain, or if it has an instance of \
-                 a database; a primary switches over first if it can (default: false)",
+                "remove the node even if too few voters would remain, if they still lack files, \
+                 or if it has an instance of a database; a primary switches over first if it can \
+                 (default: false)",
             ),
         ],
         examples: &[
@@ -90,6 +91,9 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         if !run.bool_param("force", false) {
             membership_checks::check_quorum_without(run, node).await?;
         }
+    }
+    if !run.bool_param("force", false) {
+        membership_checks::check_files_without(run, node).await?;
     }
     DatabasesOnNode { run, node, stops_instances: true, remedy: None }.switch_over(&[]).await?;
     if role.voter {

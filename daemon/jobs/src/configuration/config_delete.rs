@@ -1,8 +1,6 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::configuration::app_section_writes::{
-    check_app_path, check_expected_revision, path_write_lock,
-};
+use crate::app_section_writes::{check_app_path, check_expected_revision, path_write_lock};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};

@@ -1,7 +1,7 @@
 //! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::config_at_revision;
-use crate::configuration::app_section_writes::commitment_digest;
+use crate::app_section_writes::commitment_digest;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

@@ -1,14 +1,13 @@
 //! `config_merge`: merges a patch below `app`.
 
-use crate::configuration::app_section_writes::{
-    check_app_path, check_expected_revision, child_path, commitment_digest, params_to_redact,
-    path_write_lock, refuse_reserved_key, write_value_sealing_secrets,
+use crate::app_section_writes::{
+    apply_patch, check_app_path, check_expected_revision, params_to_redact, path_write_lock,
+    refuse_reserved_key,
 };
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::{ConfigPath, config_tree};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -70,30 +69,4 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     let keep = run.str_param("nulls") == Some("keep");
     apply_patch(&run, &path, &patch, keep)?;
     Ok(json!(run.config_changes()))
-}
-
-/// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
-/// and secrets that the patch does not name are never rewritten.
-fn apply_patch(
-    run: &Run,
-    at: &ConfigPath,
-    patch: &Value,
-    keep_nulls: bool,
-) -> Result<(), JobError> {
-    let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
-    let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
-    let Some(object) = object else {
-        let replacement =
-            if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
-        return write_value_sealing_secrets(run, at, replacement);
-    };
-    for (name, value) in object {
-        let below = child_path(at, name)?;
-        if keep_nulls || !value.is_null() {
-            apply_patch(run, &below, value, keep_nulls)?;
-        } else if run.has_config_path(&below) {
-            run.remove_config(&below)?;
-        }
-    }
-    Ok(())
 }

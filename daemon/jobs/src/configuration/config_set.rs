@@ -1,6 +1,6 @@
 //! `config_set`: sets a value below `app`.
 
-use crate::configuration::app_section_writes::{
+use crate::app_section_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_write_lock,
     refuse_reserved_key, write_value_sealing_secrets,
 };

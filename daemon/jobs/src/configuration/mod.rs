@@ -1,7 +1,6 @@
-//! Jobs that read and change the configuration. `app_section_writes` writes below `app`.
+//! Jobs that read and change the configuration.
 //! `rollback_rules` decides which values a rollback restores, and `rollback_writes` writes them.
 
-mod app_section_writes;
 pub mod config_blame;
 pub mod config_delete;
 pub mod config_diff;

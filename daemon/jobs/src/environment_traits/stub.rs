@@ -62,6 +62,9 @@ stub! {
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
+    fn program_result(&self, key: &str) -> StubFuture<Result<ProgramResult, JobError>> {
+        Box::pin(async { Ok(ProgramResult::default()) })
+    }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
     fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
@@ -211,5 +214,12 @@ stub! {
         Box::pin(async { Err(not_provided_error("store_on_majority")) })
     }
     fn is_missing(&self, path: &str) -> bool { false }
+    fn has_all_files(&self, node: u32) -> StubFuture<bool> { Box::pin(async { true }) }
+    fn read_plugin(&self, archive: FileContent) -> StubFuture<Result<PluginManifest, JobError>> {
+        Box::pin(async { Err(not_provided_error("read_plugin")) })
+    }
+    fn plugin_user_on(&self, node: u32, plugin: String) -> StubFuture<Result<String, String>> {
+        Box::pin(async { Err(not_provided_error("plugin_user_on").to_string()) })
+    }
     fn bucketfs_port(&self) -> Option<u16> { None }
 }

@@ -157,9 +157,9 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
             "give PEM",
         ),
         (
-            what.iter()
-                .flat_map(|what| &what.names)
-                .all(|job| crate::find_job_or_internal(job).is_some()),
+            what.iter().flat_map(|what| &what.names).all(|job| {
+                crate::find_job_or_internal(job).or(crate::find_available_job(state, job)).is_some()
+            }),
             "what",
             "`names` has no such job",
         ),

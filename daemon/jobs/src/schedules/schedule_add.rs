@@ -49,7 +49,7 @@ pub(crate) static JOB: Job = Job {
             "params": {"argv": ["/usr/bin/df"]}}"#],
         precheck: check_schedule_params,
         state_check: check_caller_may_run,
-        extra_secrets: |state, params| match scheduled_call(params) {
+        extra_secrets: |state, params| match scheduled_call(state, params) {
             Ok((job, params)) if job.secret_param_names(state, &params).is_empty() => Vec::new(),
             _ => vec!["params"],
         },
@@ -59,10 +59,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// The declaration and the validated parameters of the job to schedule.
-fn scheduled_call(params: &Params) -> Result<(&'static JobDeclaration, Params), RpcError> {
+fn scheduled_call(
+    state: &State,
+    params: &Params,
+) -> Result<(&'static JobDeclaration, Params), RpcError> {
     let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
-    let names = crate::JOBS.iter().map(|job| job.declaration.name);
-    let job = crate::find_job(name).ok_or_else(|| RpcError::no_such("job", "job", name, names))?;
+    let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
+    let job = job.ok_or_else(|| {
+        let names = crate::available_jobs(state).into_iter().map(|job| job.declaration.name);
+        RpcError::no_such("job", "job", name, names)
+    })?;
     if name == JOB.declaration.name {
         return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
     }
@@ -85,8 +91,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
     }
     cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
     check_param_range(params, "start_within_s", 1..=YEAR_S)?;
-    check_param_range(params, "deadline_s", 1..=YEAR_S)?;
-    scheduled_call(params).map(drop)
+    check_param_range(params, "deadline_s", 1..=YEAR_S)
 }
 
 fn check_caller_may_run(
@@ -94,7 +99,7 @@ fn check_caller_may_run(
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    let (job, params) = scheduled_call(params)?;
+    let (job, params) = scheduled_call(state, params)?;
     if job.since_level > state.feature_level {
         return Err(RpcError::not_in_this_version("job"));
     }
@@ -141,7 +146,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
         let why = format!("another user has a schedule {name}; choose another name");
         return Err(JobError::Declined(why));
     }
-    let (job, mut params) = scheduled_call(run.params())?;
+    let (job, mut params) = scheduled_call(&state, run.params())?;
     let mut secrets = Params::new();
     for name in job.secret_param_names(&state, &params) {
         let secret = params.insert(name.to_owned(), json!({"secret": "withheld"}));

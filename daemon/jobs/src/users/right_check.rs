@@ -3,6 +3,7 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
+use tiebeam_core::State;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{
     CallingUserAndTime, JobDeclaration, JobParamRedaction, Param, ParamType, Params,
@@ -30,20 +31,18 @@ pub(crate) static JOB: Job = Job {
             r#"{"job": "config_set"}"#,
             r#"{"job": "user_passwd", "username": "alice", "params": {"username": "alice"}}"#,
         ],
-        precheck: check_job_exists,
+        state_check: |state, _, params| job_to_check(state, params).map(drop),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(right_check(run)),
 };
 
-fn check_job_exists(params: &Params) -> Result<(), RpcError> {
+fn job_to_check(state: &State, params: &Params) -> Result<&'static Job, RpcError> {
     let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
-    if crate::find_job(name).is_none() {
-        return Err(
-            invalid_param("job", "there is no job of that name").hint("job_list lists them")
-        );
-    }
-    Ok(())
+    let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
+    job.ok_or_else(|| {
+        invalid_param("job", "there is no job of that name").hint("job_list lists them")
+    })
 }
 
 async fn right_check(run: Run) -> Result<Value, JobError> {
@@ -55,9 +54,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(text.to_owned()));
     }
     let name = run.str_param("job").unwrap_or_default();
-    let Some(job) = crate::find_job(name) else {
-        return Err(JobError::Failed(format!("there is no job {name}")));
-    };
+    let job = job_to_check(&state, run.params())?;
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
     let guarded = users::root_guard_error(&state, user, name, params);

@@ -44,13 +44,40 @@ pub(super) async fn wait_until_caught_up(engine: &Engine) -> bool {
     true
 }
 
+/// Removes the copies that State does not list with these bytes. They may belong to an earlier,
+/// private bucket of that name.
+fn remove_outdated_copies(
+    engine: &Engine,
+    state: &State,
+    folder: &BucketFolder,
+    bucket: &str,
+) -> io::Result<()> {
+    let mut result = Ok(());
+    folder.visit_copies(bucket, &mut |path| {
+        let is_current = state.files.get(path).is_some_and(|file| {
+            engine.file_store.verified.is_intact(&folder.copy_path(path), &file.sha256.to_string())
+        });
+        if !is_current && result.is_ok() {
+            result = folder.remove_copy(path);
+        }
+    });
+    result
+}
+
 /// Creates and removes the buckets' directories, and sets their modes. It blocks.
 pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
     let state = engine.applied.state();
     let names = bucket_files::configured_buckets(&state.config).into_iter().map(|(name, _)| name);
     let buckets = Vec::from_iter(names.map(|name| (name.clone(), state.is_public_bucket(&name))));
-    let result = bucket_folder(engine).map_or(Ok(()), |folder| folder.set_buckets(&buckets));
+    let result = bucket_folder(engine).map_or(Ok(()), |folder| {
+        for (name, is_public) in &buckets {
+            if *is_public && folder.has_private_bucket(name) {
+                remove_outdated_copies(engine, &state, &folder, name)?;
+            }
+        }
+        folder.set_buckets(&buckets)
+    });
     engine.pending_files.lock().folder_error = result.as_ref().err().map(ToString::to_string);
     result
 }

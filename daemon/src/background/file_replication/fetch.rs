@@ -7,6 +7,12 @@ use std::io;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileContent;
 use tiebeam_proto::report;
+use tiebeamd_store::keyed_limiter::KeyedPermit;
+use tokio::sync::Semaphore;
+
+const LARGE_FILE_BYTES: u64 = 4 << 20;
+/// Logins and commands need blocking threads too, so large files get only two of them.
+static LONG_HASHES: Semaphore = Semaphore::const_new(2);
 
 /// A peer request for the chunks of a stored file.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +50,42 @@ pub fn has_room_for(engine: &Engine, bytes: u64) -> bool {
     engine.space.has_room_for(&engine.data, bytes, &engine.settings.load().disk)
 }
 
+/// Whether this node has every file of the newest State, as far as it knows without hashing.
+pub async fn has_all_files(engine: &Engine) -> bool {
+    let Ok(state) = engine.linearizable_state().await else { return false };
+    let check = with_file_store(engine, move |store| {
+        Ok(state.files.values().all(|file| {
+            let digest = file.sha256.to_string();
+            store.file_size(&digest) == Some(file.bytes) && !store.is_known_to_be_damaged(&digest)
+        }))
+    });
+    check.await.unwrap_or(false)
+}
+
+/// Checks this node's copy. The blocking thread owns the permits, because a caller that goes away
+/// does not stop it.
+async fn verify_stored(
+    engine: &Engine,
+    content: FileContent,
+    permit: KeyedPermit,
+) -> io::Result<(bool, KeyedPermit)> {
+    let digest = content.sha256.to_string();
+    let name = digest.clone();
+    let is_large = content.bytes > LARGE_FILE_BYTES;
+    let needs_long_hash =
+        is_large && with_file_store(engine, move |store| Ok(store.needs_hashing(&name))).await?;
+    let hashing = match needs_long_hash {
+        true => LONG_HASHES.acquire().await.ok(),
+        false => None,
+    };
+    let verified = with_file_store(engine, move |store| {
+        let _hashing = hashing;
+        store.restart_grace_period(&digest);
+        Ok((store.has_intact_file(&digest), permit))
+    });
+    verified.await
+}
+
 /// Ensures that this node has an intact copy. `first` is the member to ask first.
 pub async fn ensure_stored(
     engine: &Engine,
@@ -52,13 +94,9 @@ pub async fn ensure_stored(
     first: Option<u64>,
 ) -> Result<(), FileStoreError> {
     let digest = content.sha256.to_string();
-    let _permit = engine.pending_files.digests.acquire(&digest).await;
-    let name = digest.clone();
-    let is_stored = with_file_store(engine, move |store| {
-        store.restart_grace_period(&name);
-        Ok(store.has_intact_file(&name))
-    });
-    if is_stored.await? {
+    let permit = engine.pending_files.digests.acquire(&digest).await;
+    let (is_stored, _permit) = verify_stored(engine, content, permit).await?;
+    if is_stored {
         return Ok(());
     }
     if !has_room_for(engine, content.bytes) {

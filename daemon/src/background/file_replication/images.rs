@@ -1,6 +1,6 @@
-//! Fetches the firmware images that the configuration references.
+//! Fetches the firmware images and plug-ins that the configuration references.
 
-use super::fetch::{self, IMAGE_ROUTE};
+use super::fetch::{self, FILE_ROUTE, IMAGE_ROUTE};
 use super::with_file_store;
 use crate::engine::Engine;
 use crate::local::keys::cluster_key::random_bytes;
@@ -39,6 +39,12 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         if !engine.cluster.is_caught_up() {
             continue;
+        }
+        // An archive may have left its bucket, and is then fetched by nothing else.
+        for archive in tiebeam_core::plugins::plugin_archives(&engine.applied.state().config) {
+            if let Err(error) = fetch::ensure_stored(&engine, archive, FILE_ROUTE, None).await {
+                tracing::debug!(%archive.sha256, %error, "no copy of a plug-in is here");
+            }
         }
         for (image, about) in images_from_config(&engine.applied.state().config) {
             if let Err(error) = ensure_local_copy(&engine, &about.file).await {

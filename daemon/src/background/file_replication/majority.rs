@@ -87,13 +87,17 @@ pub async fn store_on_majority(
     Ok(())
 }
 
-/// Returns when this node has applied the job and brought the path up to date.
+/// Returns when this node has applied the job and tried to bring the path up to date. A node that
+/// is still catching up does so later.
 pub async fn make_copy(engine: &Arc<Engine>, request: &CopyRequest) {
+    if !engine.cluster.is_caught_up() {
+        return;
+    }
     let mut applied = engine.applied.watch_applied_index();
     let is_applied = |_: &u64| is_job_archived(&engine.applied.state(), &request.job);
     let has_job =
         matches!(tokio::time::timeout(COPY_WAIT, applied.wait_for(is_applied)).await, Ok(Ok(_)));
-    if has_job && engine.cluster.is_caught_up() {
+    if has_job {
         // A task of its own finishes the copy even if the caller stops waiting.
         let path = request.path.as_str().into();
         let _ = tokio::spawn(bucket_sync::sync_path(engine.clone(), path)).await;

@@ -183,6 +183,15 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         ],
     ),
     define_setting_key(
+        "exec.plugins",
+        NodeSettingSyntax::List,
+        true,
+        &[
+            "The plug-ins that may run, as NAME or NAME:USER, where * is any name. The default",
+            "user is nobody. An entry lets the administrators run any program as its user.",
+        ],
+    ),
+    define_setting_key(
         "exec.output_bytes_max",
         NodeSettingSyntax::Text,
         true,

@@ -100,6 +100,8 @@ pub struct ExecSettings {
     pub allow: Vec<String>,
     /// The operating system users that the programs may run as.
     pub users: Vec<String>,
+    /// The plug-ins that may run, as `NAME[:USER]`.
+    pub plugins: Vec<String>,
     /// The limit of stored output per command.
     pub output_bytes_max: ByteSize,
 }
@@ -288,6 +290,7 @@ impl Default for ExecSettings {
             enabled: false,
             allow: Vec::new(),
             users: vec!["nobody".to_owned()],
+            plugins: Vec::new(),
             output_bytes_max: ByteSize(16 << 20),
         }
     }
@@ -318,8 +321,17 @@ impl ExecSettings {
             allow: DEV_PROGRAMS.map(str::to_owned).into(),
             // Only root can run programs as another user.
             users: own.map_or(exec.users, |user| vec![user.name]),
+            plugins: vec!["*".to_owned()],
             ..ExecSettings::default()
         }
+    }
+
+    /// The entries of `exec.plugins`, each as a name and a user.
+    pub fn plugin_entries(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        self.plugins.iter().map(|entry| match entry.split_once(':') {
+            Some((name, user)) => (name, Some(user)),
+            None => (entry.as_str(), None),
+        })
     }
 }
 
@@ -426,6 +438,7 @@ impl Settings {
             ),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
+            (exec.plugin_entries().all(is_plugin_entry), "exec.plugins", "each is NAME[:USER]"),
             (exec.output_bytes_max.0 >= 64 << 10, "exec.output_bytes_max", "at least 64KiB"),
             (self.history.bytes_max.0 >= 64 << 20, "history.bytes_max", "at least 64MiB"),
             (disk.free_percent_min <= 50, "disk.free_percent_min", "at most 50"),
@@ -463,6 +476,10 @@ fn is_host(text: &str) -> bool {
 /// Whether a string is an IPv6 address, without brackets.
 fn is_ipv6(text: &str) -> bool {
     text.parse::<std::net::Ipv6Addr>().is_ok()
+}
+
+fn is_plugin_entry((name, user): (&str, Option<&str>)) -> bool {
+    user != Some("") && (name == "*" || tiebeam_proto::plugin::check_plugin_name(name).is_ok())
 }
 
 fn is_origin(text: &str) -> bool {

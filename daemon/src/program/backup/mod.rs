@@ -305,9 +305,11 @@ fn add_bucket_files(
 ) -> Result<usize, BackupError> {
     let store = FileStore::new(&options.data);
     let mut added = BTreeSet::new();
-    for (path, file) in &state.files {
-        let is_wanted = options.with_files || bucket_of(path) == PLUGIN_BUCKET;
-        if !is_wanted || added.contains(&file.sha256) {
+    let files = state.files.iter().map(|(path, file)| (&**path, file.content()));
+    let files = files.filter(|(path, _)| options.with_files || bucket_of(path) == PLUGIN_BUCKET);
+    let installed = tiebeam_core::plugins::plugin_archives(&state.config).into_iter();
+    for (path, file) in files.chain(installed.map(|archive| ("an installed plug-in", archive))) {
+        if added.contains(&file.sha256) {
             continue;
         }
         let digest = file.sha256.to_string();

@@ -6,6 +6,8 @@ use crate::program::join::pinned_https::{
 };
 use crate::service::joining::token::CaPin;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http::Method;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,15 +91,29 @@ impl DevClusterAdminClient {
     ) -> Result<Value, DevAdminCallError> {
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
             "params": [job, {"params": params, "reason": reason}]});
-        let reply = self.send_to_master(&call).await?;
+        let reply = self.send(Method::POST, "/", call.to_string().into()).await?;
         match reply.status {
             401 => Err(DevAdminCallError::Login(self.password_file.clone())),
             _ => parse_job_output(job, &reply.body),
         }
     }
 
-    /// Sends the call to each node in turn until the master responds.
-    async fn send_to_master(&self, call: &Value) -> Result<JoinHttpResponse, DevAdminCallError> {
+    /// Uploads a file to `path`, which is `BUCKET/PATH`.
+    pub async fn upload(&self, path: &str, bytes: Vec<u8>) -> Result<(), DevAdminCallError> {
+        let reply = self.send(Method::PUT, &format!("/files/{path}"), bytes.into()).await?;
+        match reply.status {
+            200 => Ok(()),
+            _ => parse_job_output("file_put", &reply.body).map(drop),
+        }
+    }
+
+    /// Sends the request to each node in turn until one can take it.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<JoinHttpResponse, DevAdminCallError> {
         let until = Instant::now() + MASTER_WAIT;
         let mut last = None;
         while Instant::now() < until {
@@ -105,9 +121,10 @@ impl DevClusterAdminClient {
                 let post = CaPinnedPostRequest {
                     address,
                     pin: &self.pin,
-                    path: "/",
+                    method: method.clone(),
+                    path,
                     authorization: Some(self.login.expose().clone()),
-                    body: call.to_string().into(),
+                    body: body.clone(),
                 };
                 match pinned_https::post(post).await {
                     // This node is not the master, so try the next one.

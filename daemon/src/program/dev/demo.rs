@@ -115,7 +115,25 @@ impl DevDemoEnvironment {
     }
 }
 
+/// The archive of the example in `etc/plugins/disk`.
+fn sample_plugin() -> std::io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, mode, text) in [
+        ("plugin.yaml", 0o644, include_str!("../../../../etc/plugins/disk/plugin.yaml")),
+        ("largest", 0o755, include_str!("../../../../etc/plugins/disk/largest")),
+    ] {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(text.len() as u64);
+        header.set_mode(mode);
+        archive.append_data(&mut header, name, text.as_bytes())?;
+    }
+    archive.into_inner()
+}
+
 async fn add_sample_config(client: &DevClusterAdminClient) -> Result<(), DevAdminCallError> {
+    client.upload("plugins/disk-1.0.tar", sample_plugin().unwrap_or_default()).await?;
+    let plugin = json!({"file": "disk-1.0.tar"});
+    client.run_job_with_reason("plugin_add", plugin, Some("set up the demo")).await?;
     let bucket = json!({"bucket_name": "site", "public": true});
     client.run_job_with_reason("bucket_add", bucket, Some("set up the demo")).await?;
     let page = json!({"path": "site/index.html", "content": "<h1>Shop</h1>\n"});

@@ -219,6 +219,7 @@ async fn send_join_request(
         let pin = &token.pin;
         let body = body.clone();
         let post = CaPinnedPostRequest {
+            method: http::Method::POST,
             address: &address,
             pin,
             path: "/join",

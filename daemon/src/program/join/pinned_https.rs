@@ -66,16 +66,16 @@ pub struct JoinHttpResponse {
     pub body: Bytes,
 }
 
-/// One POST request.
+/// One request with a body.
 pub struct CaPinnedPostRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
     /// The fingerprint of the CA that must have signed the server's certificate.
     pub pin: &'a CaPin,
+    pub method: Method,
     pub path: &'a str,
     /// The header `Authorization`.
     pub authorization: Option<String>,
-    /// The body, JSON.
     pub body: Bytes,
 }
 
@@ -90,7 +90,7 @@ pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, Joi
     let connected = tokio::time::timeout(CONNECT_WAIT, connect_pinned_tls(&address, post.pin));
     let stream = connected.await.map_err(late)??;
     let mut request = Request::builder()
-        .method(Method::POST)
+        .method(post.method)
         .uri(post.path)
         .header(HOST, &address)
         .header(CONTENT_TYPE, "application/json");

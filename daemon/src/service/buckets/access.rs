@@ -26,9 +26,9 @@ fn busy_error() -> BucketError {
 }
 
 async fn log_in_to_bucket(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     state: &State,
-    (bucket, key): (&str, &str),
+    (bucket, key): (&str, &'static str),
     password: &str,
     source: &str,
 ) -> Result<Arc<AuthenticatedCaller>, BucketError> {
@@ -39,7 +39,12 @@ async fn log_in_to_bucket(
         .is_some_and(|stored| digest(&stored).as_bytes().ct_eq(digest(password).as_bytes()).into());
     let user = bucket_files::login_user(bucket);
     let revision = state.user_entry_revision(&user).unwrap_or(0);
-    match engine.auth.conclude_bucket_login(&user, revision, is_right, source).await {
+    let engine = engine.clone();
+    let source = source.to_owned();
+    let login = tokio::spawn(async move {
+        engine.auth.conclude_bucket_login((&user, key), revision, is_right, &source).await
+    });
+    match login.await.unwrap_or(Err(LoginDenied::Busy)) {
         Ok(caller) => Ok(Arc::new(caller)),
         Err(LoginDenied::Busy) => Err(busy_error()),
         Err(_) => Err(login_error()),

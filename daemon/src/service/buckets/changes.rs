@@ -9,6 +9,7 @@ use crate::background::file_replication::majority::{self, CopyRequest};
 use crate::background::file_replication::with_file_store;
 use crate::cluster::peer_download::append_chunk;
 use crate::engine::Engine;
+use crate::pipeline::admission_limits::is_disk_refusal;
 use crate::service::client_service::run_or_forward;
 use bytes::Bytes;
 use http::StatusCode;
@@ -59,6 +60,7 @@ fn job_refusal(error: RpcError) -> BucketError {
     let status = match error.code {
         ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+        _ if is_disk_refusal(&error) => StatusCode::INSUFFICIENT_STORAGE,
         _ if error.is_no_such() => StatusCode::NOT_FOUND,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
@@ -176,7 +178,11 @@ pub(super) async fn upload(
     };
     let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
     Arc::make_mut(&mut call.facts).bytes = content.bytes;
-    run_job(engine, &call, "file_put", path, json!(content)).await
+    run_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
+        // The bucket may have changed during the upload.
+        let recheck = engine.applied.state().check_file_put(path, content.bytes);
+        recheck.err().map_or(error, put_refusal)
+    })
 }
 
 pub(super) async fn delete(

@@ -19,7 +19,36 @@ use tiebeamd_front::http_response::ByteStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
-static DOWNLOADS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
+/// The limits of one kind of reader.
+pub(super) struct DownloadLimits {
+    transfers: Semaphore,
+    /// The chunks in memory, including those that a client has not taken yet.
+    chunks: Semaphore,
+}
+
+impl DownloadLimits {
+    const fn new() -> DownloadLimits {
+        DownloadLimits {
+            transfers: Semaphore::const_new(TRANSFERS_MAX),
+            chunks: Semaphore::const_new(4 * TRANSFERS_MAX),
+        }
+    }
+}
+
+pub(super) static PUBLIC_DOWNLOADS: DownloadLimits = DownloadLimits::new();
+pub(super) static PRIVATE_DOWNLOADS: DownloadLimits = DownloadLimits::new();
+
+struct CountedChunk {
+    bytes: Vec<u8>,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl AsRef<[u8]> for CountedChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 const CHUNK_BYTES: u64 = 256 << 10;
 const PATHS_PER_CHUNK: usize = 256;
 
@@ -50,11 +79,12 @@ pub(super) async fn open_file(
     engine: &Engine,
     state: &State,
     path: &str,
+    limits: &'static DownloadLimits,
     stop: CancellationToken,
 ) -> Result<BucketReply, BucketError> {
     let not_found = || BucketError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
     let content = state.files.get(path).map(BucketFile::content).ok_or_else(not_found)?;
-    let permit = acquire_transfer(&DOWNLOADS).await?;
+    let permit = acquire_transfer(&limits.transfers).await?;
     let sha256 = content.sha256.to_string();
     let digest = sha256.clone();
     let open = async {
@@ -64,18 +94,24 @@ pub(super) async fn open_file(
     let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
     let file = opened.map_err(|error| match error {
         FileStoreError::Missing => BucketError::unavailable(format!(
-            "{path} is listed, but no node that answers has it; start the others, or upload it again"
+            "{path} is listed, but no node that answers has it; start them all, or upload it again"
         )),
         other => BucketError::unavailable(format!("this node cannot get {path}: {other}")),
     })?;
-    let read = Box::new(move |range| stream_range(file, range, permit, stop));
+    let read = Box::new(move |range| stream_range(file, range, limits, permit, stop));
     Ok(BucketReply::File { sha256, bytes: content.bytes, read })
 }
 
-async fn read_chunk(file: Arc<File>, range: Range<u64>) -> io::Result<Bytes> {
+async fn read_chunk(
+    file: Arc<File>,
+    range: Range<u64>,
+    limits: &'static DownloadLimits,
+) -> io::Result<Bytes> {
+    let permit = acquire_transfer(&limits.chunks).await.or(Err(io::ErrorKind::TimedOut))?;
     let read = move || {
         let mut chunk = vec![0; (range.end - range.start) as usize];
-        file.read_exact_at(&mut chunk, range.start).map(|()| Bytes::from(chunk))
+        file.read_exact_at(&mut chunk, range.start)?;
+        Ok(Bytes::from_owner(CountedChunk { bytes: chunk, _permit: permit }))
     };
     tokio::task::spawn_blocking(read).await?
 }
@@ -84,6 +120,7 @@ async fn read_chunk(file: Arc<File>, range: Range<u64>) -> io::Result<Bytes> {
 fn stream_range(
     file: File,
     range: Range<u64>,
+    limits: &'static DownloadLimits,
     permit: SemaphorePermit<'static>,
     stop: CancellationToken,
 ) -> ByteStream {
@@ -93,7 +130,7 @@ fn stream_range(
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         let _permit = permit;
         for at in (start..end).step_by(CHUNK_BYTES as usize) {
-            let chunk = read_chunk(file.clone(), at..end.min(at + CHUNK_BYTES)).await;
+            let chunk = read_chunk(file.clone(), at..end.min(at + CHUNK_BYTES), limits).await;
             if sender.send_timeout(chunk, SILENCE_MAX).await.is_err() {
                 return;
             }

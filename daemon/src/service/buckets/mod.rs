@@ -15,10 +15,11 @@ use tiebeamd_front::bucket_request::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Uploads and downloads have this many permits each, so that anonymous readers of a public bucket
-/// cannot keep writers out.
+/// Uploads, public downloads and private downloads have this many permits each, so that anonymous
+/// readers cannot keep anybody else out.
 const TRANSFERS_MAX: usize = 64;
-const READ_INDEX_WAIT: Duration = Duration::from_secs(1);
+const READ_INDEX_WAIT: Duration = Duration::from_millis(500);
+const READ_INDEX_ATTEMPTS: u32 = 10;
 
 async fn acquire_transfer(
     permits: &'static Semaphore,
@@ -29,13 +30,20 @@ async fn acquire_transfer(
     })
 }
 
-/// The newest State if a master confirms it, and otherwise this node's own. So a read follows every
-/// confirmed write, and still works without a master.
-async fn newest_state(engine: &Engine) -> Arc<State> {
-    if engine.cluster.online_leader().is_some() {
-        let _ = tokio::time::timeout(READ_INDEX_WAIT, engine.linearizable_state()).await;
+/// The newest State, or this node's own if there is no master. So a read follows every confirmed
+/// write, and still works in a minority.
+async fn newest_state(engine: &Engine) -> Result<Arc<State>, BucketError> {
+    for _ in 0..READ_INDEX_ATTEMPTS {
+        if engine.cluster.online_leader().is_none() {
+            return Ok(engine.applied.state());
+        }
+        let until = tokio::time::Instant::now() + READ_INDEX_WAIT;
+        match tokio::time::timeout_at(until, engine.linearizable_state()).await {
+            Ok(Ok(state)) => return Ok(state),
+            _ => tokio::time::sleep_until(until).await,
+        }
     }
-    engine.applied.state()
+    Err(BucketError::unavailable("this node is behind the master; use another one"))
 }
 
 fn stopping_error() -> BucketError {
@@ -62,7 +70,7 @@ pub(super) async fn handle_request(
         false => bucket_files::check_file_path(&path),
     };
     checked.map_err(|rule| BucketError::new(StatusCode::BAD_REQUEST, rule))?;
-    let state = newest_state(&engine).await;
+    let state = newest_state(&engine).await?;
     // BucketFS clients list the buckets without a login, so their names are no secret on that port.
     let is_open = request.is_bucketfs_port && (path.is_empty() || !state.has_bucket(bucket))
         || is_read && state.is_public_bucket(bucket);
@@ -74,7 +82,11 @@ pub(super) async fn handle_request(
         _ if !state.has_bucket(bucket) => Err(no_bucket_error(bucket)),
         BucketOperation::Read if is_listing => Ok(downloads::list_files(&state, bucket)),
         BucketOperation::Read => {
-            downloads::open_file(&engine, &state, &path, request.call.stop).await
+            let limits = match is_open {
+                true => &downloads::PUBLIC_DOWNLOADS,
+                false => &downloads::PRIVATE_DOWNLOADS,
+            };
+            downloads::open_file(&engine, &state, &path, limits, request.call.stop).await
         }
         BucketOperation::Upload => changes::upload(&engine, request.call, &path, body).await,
         BucketOperation::Delete => changes::delete(&engine, &request.call, &path).await,

@@ -39,7 +39,7 @@ pub(super) const JOB_DESC: RpcMethodDeclaration = RpcMethodDeclaration {
 };
 
 fn job_list(engine: &Engine) -> Value {
-    let listed = tiebeam_jobs::jobs_at_level(engine.applied.state().feature_level);
+    let listed = tiebeam_jobs::available_jobs(&engine.applied.state()).into_iter();
     json!(listed.map(|job| job.declaration.name).collect::<Vec<_>>())
 }
 

@@ -151,7 +151,8 @@ async fn job_exec(
     // Collect the warnings about numeric parameters before the job is submitted. Validation
     // converts numbers in lists to strings, so the job function cannot detect those numbers.
     let declaration =
-        tiebeam_jobs::find_job_or_internal(a.required_string(0)?).map(|job| &job.declaration);
+        tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
+            .map(|job| &job.declaration);
     let numbers = declaration
         .map(|job| tiebeam_core::job_call_validation::non_string_warnings(job, &kwargs.params));
     let started = submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?;

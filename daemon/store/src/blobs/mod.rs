@@ -387,6 +387,7 @@ mod tests {
     use super::*;
     use crate::durable_file::scratch::ScratchFolder;
     use sha2::{Digest, Sha256};
+    use std::io::Write;
     use tiebeam_proto::canonical;
 
     fn digest_of(bytes: &[u8]) -> String {
@@ -454,7 +455,7 @@ mod tests {
             blobs.add_refs(&digest, &JobsReferencingBlob::for_job(job)).unwrap();
         }
         let path = folder.path().join(format!("blobs/{digest}.jobs"));
-        let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
+        let mut torn = std::fs::OpenOptions::new().append(true).open(&path).unwrap();
         torn.write_all(b"13.").unwrap();
         let all = blobs.add_refs(&digest, &JobsReferencingBlob::for_job("13.4")).unwrap();
         assert_eq!(all.job_ids(), ["11.1", "12.9", "13.4"]);

@@ -152,6 +152,18 @@ impl FileStore {
         self.file_path(digest).is_ok_and(|path| self.verified.is_intact(&path, digest))
     }
 
+    fn last_hash_result(&self, digest: &str) -> Option<bool> {
+        self.verified.last_result(&self.file_path(digest).ok()?, digest)
+    }
+
+    pub fn needs_hashing(&self, digest: &str) -> bool {
+        self.file_size(digest).is_some() && self.last_hash_result(digest).is_none()
+    }
+
+    pub fn is_known_to_be_damaged(&self, digest: &str) -> bool {
+        self.last_hash_result(digest) == Some(false)
+    }
+
     /// The absolute path of a file, if the file exists on this node and matches its digest.
     pub fn verified_path(&self, digest: &str) -> Option<PathBuf> {
         std::path::absolute(self.file_path(digest).ok()?)
@@ -165,6 +177,9 @@ impl FileStore {
 
     /// Reads up to `max_bytes` bytes of a file, starting at `offset`.
     pub fn read_chunk(&self, digest: &str, offset: u64, max_bytes: u64) -> io::Result<Vec<u8>> {
+        if self.is_known_to_be_damaged(digest) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         let file = self.open(digest)?;
         let mut piece =
             vec![0; file.metadata()?.len().saturating_sub(offset).min(max_bytes) as usize];
@@ -231,6 +246,17 @@ mod tests {
             store.remove_expired_files(|_| is_named, 2 * HOUR, now + hours * HOUR).unwrap();
             assert_eq!(store.has_intact_file(&digest), stays, "after {hours} h");
         }
+    }
+
+    #[test]
+    fn a_damaged_file_is_hashed_once_and_given_to_nobody() {
+        let folder = ScratchFolder::new();
+        let (store, digest) = store_with_one_file(&folder);
+        fs::write(store.file_path(&digest).unwrap(), "damaged").unwrap();
+        assert!(store.needs_hashing(&digest));
+        assert!(!store.has_intact_file(&digest));
+        assert!(!store.needs_hashing(&digest));
+        assert!(store.read_chunk(&digest, 0, 10).is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Remembers which files matched their SHA-256, so that a file is hashed again only after it has
+//! Remembers whether files matched their SHA-256, so that a file is hashed again only after it has
 //! changed.
 
 use crate::incoming_file::digest_of;
@@ -9,8 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// For each inode, a fingerprint of its last change and its digest. Both are 64-bit hashes, because
-/// a node has up to 200,000 such files.
+/// For each inode, a fingerprint of its last change, its digest and the result. Both are 64-bit
+/// hashes, because a node has up to 200,000 such files.
 #[derive(Debug, Default)]
 pub struct VerifiedFiles(Mutex<BTreeMap<u64, u64>>);
 
@@ -20,9 +20,12 @@ fn hash_of(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-fn inode_and_fingerprint(metadata: &Metadata, digest: &str) -> (u64, u64) {
-    let change = (metadata.ctime(), metadata.ctime_nsec(), metadata.len());
-    (hash_of((metadata.dev(), metadata.ino())), hash_of((change, digest)))
+fn inode_of(metadata: &Metadata) -> u64 {
+    hash_of((metadata.dev(), metadata.ino()))
+}
+
+fn fingerprint(metadata: &Metadata, digest: &str, is_intact: bool) -> u64 {
+    hash_of((metadata.ctime(), metadata.ctime_nsec(), metadata.len(), digest, is_intact))
 }
 
 impl VerifiedFiles {
@@ -30,27 +33,33 @@ impl VerifiedFiles {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn lookup(&self, metadata: &Metadata, digest: &str) -> Option<bool> {
+        let stored = *self.lock().get(&inode_of(metadata))?;
+        [true, false].into_iter().find(|it| fingerprint(metadata, digest, *it) == stored)
+    }
+
+    /// Whether the file is intact, if it was hashed since its last change.
+    pub fn last_result(&self, path: &Path, digest: &str) -> Option<bool> {
+        self.lookup(&fs::symlink_metadata(path).ok()?, digest)
+    }
+
     /// Whether `path` is a regular file with this SHA-256.
     pub fn is_intact(&self, path: &Path, digest: &str) -> bool {
         let Some(metadata) = fs::symlink_metadata(path).ok().filter(Metadata::is_file) else {
             return false;
         };
-        let (inode, fingerprint) = inode_and_fingerprint(&metadata, digest);
-        if self.lock().get(&inode) == Some(&fingerprint) {
-            return true;
-        }
-        let is_intact = File::open(path).and_then(digest_of).is_ok_and(|found| found == digest);
-        if is_intact {
-            self.lock().insert(inode, fingerprint);
-        }
-        is_intact
+        self.lookup(&metadata, digest).unwrap_or_else(|| {
+            let Ok(found) = File::open(path).and_then(digest_of) else { return false };
+            let is_intact = found == digest;
+            self.lock().insert(inode_of(&metadata), fingerprint(&metadata, digest, is_intact));
+            is_intact
+        })
     }
 
     /// Notes a file that was just written. Call it after the rename, which counts as a change.
     pub fn note_written(&self, path: &Path, digest: &str) {
         if let Ok(metadata) = fs::symlink_metadata(path) {
-            let (inode, fingerprint) = inode_and_fingerprint(&metadata, digest);
-            self.lock().insert(inode, fingerprint);
+            self.lock().insert(inode_of(&metadata), fingerprint(&metadata, digest, true));
         }
     }
 

@@ -243,6 +243,7 @@ fn invariant_7_a_job_that_does_not_end_is_found() {
 fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
     let name = (1, "run".to_owned());
     let command = |epoch| JobNodeCommand {
+        sealed_result: None,
         key: "run".into(),
         node: 11,
         digest: String::new(),
@@ -284,6 +285,7 @@ fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
 fn invariants_8_and_10_detect_an_ignored_cancel() {
     let name = (1, "run".to_owned());
     let command = JobNodeCommand {
+        sealed_result: None,
         key: "run".into(),
         node: 11,
         digest: String::new(),

@@ -1,14 +1,14 @@
 //! Writes to the `app` section of the configuration for the `config_*` jobs. This module checks the
 //! path, and encrypts the values that a schema marks as secret.
 //!
-//! Shared by `config_set`, `config_merge`, `config_delete` and `config_rollback`. A value is
-//! written to the draft in two steps: first without its secret fields, then each secret in sealed
-//! form. A plan therefore never contains a plaintext secret.
+//! Shared by `config_set`, `config_merge`, `config_delete`, `config_rollback` and plug-ins. A value
+//! is written to the draft in two steps: first without its secret fields, then each secret in
+//! sealed form. A plan therefore never contains a plaintext secret.
 
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config_tree::{SEALED, sealed_digest};
+use tiebeam_core::config_tree::{self, SEALED, sealed_digest};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{
@@ -128,6 +128,32 @@ pub(crate) fn write_value_sealing_secrets(
                 run.set_config(&at, leaf)?;
             }
             None => run.set_secret(&at, &given)?,
+        }
+    }
+    Ok(())
+}
+
+/// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
+/// and secrets that the patch does not name are never rewritten.
+pub(crate) fn apply_patch(
+    run: &Run,
+    at: &ConfigPath,
+    patch: &Value,
+    keep_nulls: bool,
+) -> Result<(), JobError> {
+    let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
+    let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
+    let Some(object) = object else {
+        let replacement =
+            if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
+        return write_value_sealing_secrets(run, at, replacement);
+    };
+    for (name, value) in object {
+        let below = child_path(at, name)?;
+        if keep_nulls || !value.is_null() {
+            apply_patch(run, &below, value, keep_nulls)?;
+        } else if run.has_config_path(&below) {
+            run.remove_config(&below)?;
         }
     }
     Ok(())

@@ -1,0 +1,118 @@
+//! `tiebeam plugin`: creates, checks, tries and installs plug-ins.
+
+mod folder;
+mod scaffold;
+mod trial_run;
+
+use super::result_printer;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::output::byte_counts::TransferProgressBar;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
+use folder::PluginFolder;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// Turn your own scripts into jobs
+///
+/// A plug-in is a folder with plugin.yaml. `tiebeam plugin list`, `info` and `remove` run the jobs
+/// plugin_list, plugin_info and plugin_remove.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "plugin", verbatim_doc_comment)]
+pub struct PluginCommand {
+    #[command(subcommand)]
+    below: PluginSubcommand,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum PluginSubcommand {
+    /// Create the folder NAME with the job NAME_hello
+    New {
+        /// Lower-case letters and digits
+        name: String,
+        /// The language of the job's program
+        #[arg(long, value_enum, default_value = "sh")]
+        language: scaffold::Language,
+    },
+    /// Check a plug-in's folder, without a cluster
+    Check {
+        /// The plug-in's folder
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+    /// Run a job of a plug-in in a temporary cluster on this machine
+    Run {
+        /// The plug-in's folder
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The job
+        job: String,
+        /// Parameters and options, as for `tiebeam exec`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        params: Vec<String>,
+    },
+    /// Check a plug-in, upload it, and install it in place of any other version
+    Add {
+        /// The plug-in's folder
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The reason, which is kept in the record
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Upload it, but only show what would change
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+impl RunnableSubcommand for PluginCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        match self.below {
+            PluginSubcommand::New { name, language } => {
+                scaffold::create(&name, language)?;
+                let next = format!("created {name}; try: tiebeam plugin run {name} {name}_hello");
+                session.print_value(&json!(next))?;
+            }
+            PluginSubcommand::Check { folder } => {
+                let manifest = PluginFolder::read(&folder)?.manifest;
+                let jobs = Vec::from_iter(manifest.jobs.keys());
+                let found =
+                    json!({"name": manifest.name, "version": manifest.version, "jobs": jobs});
+                session.print_value(&found)?;
+            }
+            PluginSubcommand::Run { folder, job, params } => {
+                return trial_run::run(&folder, &job, &params, session.screen.json);
+            }
+            PluginSubcommand::Add { folder, reason, dry_run } => {
+                return add(
+                    session,
+                    &folder,
+                    &StartOptions { reason, dry_run, ..StartOptions::default() },
+                );
+            }
+        }
+        Ok(CliExitStatus::Ok)
+    }
+}
+
+fn add(
+    session: &mut CliSession,
+    folder: &Path,
+    options: &StartOptions,
+) -> Result<CliExitStatus, CliError> {
+    let plugin = PluginFolder::read(folder)?;
+    let client = session.client()?;
+    let archive = plugin.pack()?;
+    // A dry run must not replace the archive to which the operator may want to go back.
+    let suffix = if options.dry_run { "-planned" } else { "" };
+    let file = format!("{}-{}{suffix}.tar", plugin.manifest.name, plugin.manifest.version);
+    let bar = TransferProgressBar::new("copying to the other nodes");
+    client.upload(&archive.path(), &format!("plugins/{file}"), |done, total| {
+        bar.update(done, total)
+    })?;
+    drop(bar);
+    let result = client.exec("plugin_add", json!({"file": file}), options)?;
+    result_printer::print_job_result(&result, session)
+}

@@ -1,0 +1,65 @@
+//! `tiebeam plugin run`: installs a plug-in in a new `tiebeamd dev` of one node, and runs a job.
+
+use super::folder::PluginFolder;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use serde_json::json;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use tiebeam_proto::RpcError;
+
+/// The id of the first node of `tiebeamd dev`.
+const NODE: u32 = 11;
+
+fn shell_line(words: &[&str]) -> String {
+    Vec::from_iter(words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")))).join(" ")
+}
+
+/// The labels that make the one node match these selectors.
+fn labels_for(selectors: &[String]) -> serde_json::Map<String, serde_json::Value> {
+    let label = |selector: &String| {
+        let group = selector.strip_prefix("group:").map(|group| ("group", group));
+        group.or(selector.split_once('=')).map(|(key, value)| (key.to_owned(), json!(value)))
+    };
+    selectors.iter().filter_map(label).collect()
+}
+
+/// Replaces this process with the cluster's, so that signals and the exit status pass through.
+pub(super) fn run(
+    folder: &Path,
+    job: &str,
+    params: &[String],
+    is_json: bool,
+) -> Result<CliExitStatus, CliError> {
+    let manifest = PluginFolder::read(folder)?.manifest;
+    let known = manifest.jobs.keys().map(String::as_str);
+    let unknown = || crate::Error::Rpc(RpcError::no_such("job", "job", job, known));
+    let selectors =
+        manifest.jobs.get(job).ok_or_else(unknown)?.node_selectors().unwrap_or_default();
+    let failed = |what| move |source| CliError::Terminal { what, source };
+    let own = std::env::current_exe().map_err(failed("find this program"))?;
+    let client = own.to_string_lossy();
+    let mut lines = vec![shell_line(&[&client, "plugin", "add", "--", &folder.to_string_lossy()])];
+    let labels = labels_for(&selectors);
+    if !labels.is_empty() {
+        let params = json!({"nid": NODE, "set": labels}).to_string();
+        lines.push(shell_line(&[&client, "exec", "node_label", "-A", &params]));
+    }
+    let mut call = vec![&*client, "exec", job];
+    call.extend(is_json.then_some("-j").into_iter().chain(params.iter().map(String::as_str)));
+    let script = format!("{} >/dev/null && {}", lines.join(" >/dev/null && "), shell_line(&call));
+    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
+    let listen = free.map_err(failed("find a free port"))?.to_string();
+    let beside = own.with_file_name("tiebeamd");
+    let mut cluster =
+        Command::new(if beside.exists() { beside.as_path() } else { Path::new("tiebeamd") });
+    cluster.args(["dev", "--quiet", "--nodes", "1", "--listen", &listen, "--exec", &script]);
+    // No variable may lead the commands to the operator's real cluster.
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"TIEBEAM_"))
+    {
+        cluster.env_remove(name);
+    }
+    Err(failed("start tiebeamd, which runs the temporary cluster")(cluster.exec()))
+}

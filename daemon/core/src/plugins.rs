@@ -1,0 +1,171 @@
+//! Installed plug-ins, and what follows from a job's declaration and its parameters.
+//!
+//! The entry `plugins/NAME` has the declaration and the archive's SHA-256. So every member lists
+//! the jobs from its State, and the diff of an update shows new rights.
+
+use crate::bucket_files::FileContent;
+use crate::config_tree::ConfigTree;
+use crate::file_digest::FileDigest;
+use crate::job_declaration::Params;
+use crate::path_lock::JobPathLock;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_proto::plugin::{PluginJob, PluginJobKind};
+use tiebeam_proto::{RpcError, placeholders};
+
+pub const SECTION: &str = "plugins";
+/// Comparing locks costs the square of their length.
+const LOCK_VALUE_BYTES_MAX: usize = 255;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PluginEntry {
+    pub version: String,
+    /// The archive's path in the bucket `plugins`.
+    pub file: String,
+    pub sha256: FileDigest,
+    pub bytes: u64,
+    pub jobs: BTreeMap<String, PluginJob>,
+}
+
+/// The version of a plug-in for which a call was admitted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PluginVersion {
+    pub name: String,
+    pub version: String,
+    pub sha256: FileDigest,
+}
+
+/// One job of one version of a plug-in.
+#[derive(Debug)]
+pub struct InstalledPluginJob {
+    pub plugin: PluginVersion,
+    pub archive_bytes: u64,
+    pub name: String,
+    pub spec: PluginJob,
+}
+
+pub fn plugin_entry(config: &ConfigTree, name: &str) -> Option<PluginEntry> {
+    PluginEntry::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
+}
+
+pub fn plugin_names(config: &ConfigTree) -> Vec<String> {
+    let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
+    section
+        .into_iter()
+        .flat_map(|section| section.iter())
+        .map(|(name, _)| name.to_string())
+        .collect()
+}
+
+/// The archive of a plug-in. It is cheaper to read than the whole entry.
+pub fn plugin_archive(config: &ConfigTree, name: &str) -> Option<FileContent> {
+    let entry = config.get_by_segments(&[SECTION, name])?;
+    let sha256 = FileDigest::parse(entry.string_field("sha256")?)?;
+    Some(FileContent { sha256, bytes: entry.leaf_child_value("bytes")?.as_u64()? })
+}
+
+pub fn plugin_archives(config: &ConfigTree) -> Vec<FileContent> {
+    plugin_names(config).iter().filter_map(|name| plugin_archive(config, name)).collect()
+}
+
+impl InstalledPluginJob {
+    /// Returns `None` if the template has the placeholder of an absent parameter.
+    fn expand(&self, template: &str, params: &Params) -> Option<String> {
+        let value_of = |key: &str| {
+            self.spec.params.iter().find(|param| param.name == key)?;
+            Some(match params.get(key) {
+                Some(Value::String(text)) => Ok(text.clone()),
+                Some(other) => Ok(other.to_string()),
+                None => Err(()),
+            })
+        };
+        placeholders::expand(template, value_of).ok()
+    }
+
+    /// The program and its arguments. An absent parameter drops its argument.
+    ///
+    /// # Errors
+    /// A value would begin an argument with `-`.
+    pub fn arguments(&self, params: &Params) -> Result<Vec<String>, RpcError> {
+        let mut arguments = Vec::new();
+        for template in &self.spec.run {
+            let Some(argument) = self.expand(template, params) else { continue };
+            if placeholders::injects_option(template, &argument) {
+                let name = template.trim_start_matches('{').split('}').next().unwrap_or_default();
+                let why = "it may not begin with `-`, because the program would read an option";
+                return Err(RpcError::invalid(name, why));
+            }
+            arguments.push(argument);
+        }
+        Ok(arguments)
+    }
+
+    /// # Errors
+    /// A value cannot be part of an argument or of a lock.
+    pub fn check_values(&self, params: &Params) -> Result<(), RpcError> {
+        for name in params.keys() {
+            let placeholder = format!("{{{name}}}");
+            let is_in_lock = self.spec.locks.iter().flatten().any(|it| it.contains(&placeholder));
+            let text = self.expand(&placeholder, params).filter(|_| is_in_lock).unwrap_or_default();
+            if text.len() > LOCK_VALUE_BYTES_MAX || text.contains(char::is_control) {
+                return Err(RpcError::invalid(name, "it must be one line of 255 bytes at most"));
+            }
+        }
+        self.arguments(params).map(drop)
+    }
+
+    /// A lock ends before its first absent parameter, and so covers every value of it.
+    pub fn locks(&self, params: &Params) -> Vec<JobPathLock> {
+        let plugin = &self.plugin.name;
+        let by_default = (self.spec.kind == PluginJobKind::Act).then(|| self.name.clone());
+        let patterns = self.spec.locks.clone().unwrap_or_else(|| Vec::from_iter(by_default));
+        let lock = |pattern: &String| {
+            let names = pattern.split('/').map_while(|name| self.expand(name, params));
+            let names = names.filter(|name| !name.is_empty());
+            JobPathLock::write(
+                names.fold(format!("plugin/{plugin}"), |path, name| path + "/" + &name),
+            )
+        };
+        let mut locks = Vec::from_iter(patterns.iter().map(lock));
+        if self.spec.kind == PluginJobKind::Modify {
+            locks.push(JobPathLock::write(format!("app/{plugin}")));
+        }
+        locks.sort();
+        locks.dedup();
+        locks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn parameters_fill_arguments_and_locks() {
+        let spec = json!({"kind": "act", "summary": "s", "locks": ["site/{site}/{page}"],
+            "run": ["put", "{site}", "--page={page}", "{print}"],
+            "params": [{"name": "site"}, {"name": "page", "type": "int"}]});
+        let plugin =
+            PluginVersion { name: "wiki".into(), version: "1".into(), sha256: FileDigest::of(b"") };
+        let spec = PluginJob::deserialize(spec).unwrap();
+        let job = InstalledPluginJob { plugin, archive_bytes: 0, name: "wiki_put".into(), spec };
+        let params = |value: Value| value.as_object().cloned().unwrap();
+        for (given, arguments, lock) in [
+            (json!({"site": "a b", "page": -1}), "put|a b|--page=-1|{print}", "site/a b/-1"),
+            (json!({"site": "{page}"}), "put|{page}|{print}", "site/{page}"),
+            (json!({"page": 2}), "put|--page=2|{print}", "site"),
+        ] {
+            assert_eq!(job.arguments(&params(given.clone())).unwrap().join("|"), arguments);
+            assert_eq!(
+                job.locks(&params(given)),
+                [JobPathLock::write(format!("plugin/wiki/{lock}"))]
+            );
+        }
+        for site in ["-rf", "a\nb", &"a/".repeat(128)] {
+            let error = job.check_values(&params(json!({"site": site}))).unwrap_err();
+            assert_eq!(error.field.as_deref(), Some("site"));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Turns the entry of a plug-in into job definitions like those of the built-in jobs.
+//!
+//! A declaration borrows its texts for the life of the process. So each version of a plug-in is
+//! converted once and never freed, which costs about the size of its `plugin.yaml`.
+
+use crate::error::JobError;
+use crate::job_definition::Job;
+use crate::node_batches;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use tiebeam_core::file_digest::FileDigest;
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::plugins::{self, InstalledPluginJob, PluginEntry, PluginVersion};
+use tiebeam_core::{ConfigTree, feature_level};
+use tiebeam_proto::Kind;
+use tiebeam_proto::plugin::{PluginJobKind, PluginParam, PluginParamType};
+
+static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
+
+/// The time that a job has beyond `timeout_s`, for its locks and its batches.
+const DEADLINE_MARGIN_S: u64 = 3600;
+
+const NODES: Param = Param::optional(
+    "nodes",
+    ParamType::Nodes,
+    "which of the plug-in's nodes: an id, a name, `label=value`, `group:g`, or a list of these",
+);
+
+fn declare_param(param: &'static PluginParam) -> Param {
+    let kind = match param.kind {
+        PluginParamType::Line => ParamType::Line,
+        PluginParamType::Text => ParamType::Text,
+        PluginParamType::Name => ParamType::Name,
+        PluginParamType::Int => ParamType::Int,
+        PluginParamType::Float => ParamType::Float,
+        PluginParamType::Bool => ParamType::Bool,
+        PluginParamType::Lines => ParamType::Lines,
+        PluginParamType::List => ParamType::List,
+        PluginParamType::Dict => ParamType::Dict,
+        _ => ParamType::Object,
+    };
+    let secrecy = if param.secret { JobParamRedaction::Password } else { JobParamRedaction::Open };
+    Param {
+        mandatory: !param.optional,
+        secrecy,
+        ..Param::optional(&param.name, kind, &param.about)
+    }
+}
+
+fn declare_job(job: &'static InstalledPluginJob) -> Job {
+    let spec = &job.spec;
+    let mut params = Vec::from_iter(spec.params.iter().map(declare_param).chain([NODES]));
+    if !spec.runs_once() {
+        params.extend([node_batches::BATCH, node_batches::STOP_AFTER_FAILURES]);
+    }
+    let groups = JobDeclaration::READ.groups.iter().copied();
+    let groups = Vec::from_iter(groups.chain(spec.groups.iter().map(String::as_str)));
+    let examples = spec.examples.iter().map(|example| Value::from(example.clone()).to_string());
+    let mut examples = Vec::from_iter(examples.map(|text| &*text.leak()));
+    if examples.is_empty() && spec.params.iter().all(|param| param.optional) {
+        examples.push("{}");
+    }
+    let declaration = JobDeclaration {
+        name: &job.name,
+        group: &job.plugin.name,
+        kind: match spec.kind {
+            PluginJobKind::Read => Kind::Read,
+            PluginJobKind::Modify => Kind::Modify,
+            _ => Kind::Act,
+        },
+        summary: &spec.summary,
+        description: &spec.description,
+        params: params.leak(),
+        groups: groups.leak(),
+        examples: examples.leak(),
+        deadline_s: Some(spec.timeout_s + DEADLINE_MARGIN_S),
+        precheck: node_batches::check_batch_params,
+        has_preview: spec.dry_run,
+        plugin: Some(job),
+        since: &job.plugin.version,
+        since_level: feature_level::PLUGINS,
+        ..JobDeclaration::ACT
+    };
+    // `job_execution` runs a plug-in's job from its declaration, and never calls this function.
+    Job { declaration, run: |_| Box::pin(async { Err(JobError::failed("it has no function")) }) }
+}
+
+fn declare_jobs(name: &str, entry: PluginEntry) -> &'static [Job] {
+    let PluginEntry { version, sha256, bytes, jobs, .. } = entry;
+    let plugin = PluginVersion { name: name.to_owned(), version, sha256 };
+    let declare = |(name, spec)| {
+        let job = InstalledPluginJob { plugin: plugin.clone(), archive_bytes: bytes, name, spec };
+        declare_job(Box::leak(Box::new(job)))
+    };
+    Vec::from_iter(jobs.into_iter().map(declare)).leak()
+}
+
+/// The jobs of a plug-in. There are none if it is not installed.
+pub(crate) fn jobs_of(config: &ConfigTree, plugin: &str) -> &'static [Job] {
+    let Some(archive) = plugins::plugin_archive(config, plugin) else { return &[] };
+    let mut known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
+    let declare = || plugins::plugin_entry(config, plugin).map(|entry| declare_jobs(plugin, entry));
+    known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
+}
+
+/// The job of a version that this process has seen, even if it is no longer installed.
+pub(crate) fn find_job_of_version(version: &PluginVersion, name: &str) -> Option<&'static Job> {
+    let known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
+    known.get(&version.sha256)?.iter().find(|job| job.declaration.name == name)
+}
+
+pub(crate) fn find_plugin_job(config: &ConfigTree, name: &str) -> Option<&'static Job> {
+    let (plugin, _) = name.split_once('_')?;
+    jobs_of(config, plugin).iter().find(|job| job.declaration.name == name)
+}

@@ -1,0 +1,173 @@
+//! Runs a job of a plug-in: one command on each of its nodes, or on the first that is online.
+
+use crate::app_section_writes::{apply_patch, refuse_reserved_key, secret_paths};
+use crate::environment_traits::PluginCommand;
+use crate::node_batches::{JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
+use crate::node_selector::{self, format_nodes};
+use crate::{CommandRequest, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::bucket_files::FileContent;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
+use tiebeam_proto::Outcome;
+use tiebeam_proto::plugin::{PluginJobKind, ProgramResult};
+use tiebeam_proto::record::CommandRecord;
+
+const LAST_LINE_CHARS_MAX: usize = 300;
+
+/// The declared nodes that the caller has chosen, with the suspended ones.
+fn chosen_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobError> {
+    let selectors = json!(job.spec.node_selectors());
+    let declared = node_selector::nodes_from_selectors(run, "nodes", &selectors)
+        .map_err(|why| JobError::failed(format!("the plug-in's {why}")))?;
+    let mut nodes = node_selector::nodes_from_param(run, "nodes")?;
+    nodes.retain(|node| declared.contains(node));
+    if nodes.is_empty() {
+        let declared = format_nodes(&declared);
+        return Err(JobError::failed(format!("`nodes`: {} runs only on {declared}", job.name)));
+    }
+    Ok(nodes)
+}
+
+/// What a saved plan binds. A job that runs once may run on any of these nodes.
+pub(crate) fn targets(run: &Run, job: &InstalledPluginJob) -> Result<JobTargets, JobError> {
+    let nodes = chosen_nodes(run, job)?.into_iter();
+    let active = nodes.filter(|node| !node_selector::is_suspended(run, *node));
+    let state = run.state();
+    let targets = JobTargets::from_nodes(active).using(&state, &[SECTION, &job.plugin.name]);
+    Ok(targets.using(&state, &["app", &job.plugin.name]))
+}
+
+fn build_request(
+    run: &Run,
+    job: &InstalledPluginJob,
+    dry_run: bool,
+) -> Result<CommandRequest, JobError> {
+    let spec = &job.spec;
+    let mut params = run.params().clone();
+    params.retain(|name, _| spec.params.iter().any(|param| param.name == *name));
+    let input = json!({
+        "job": run.job_id(),
+        "name": job.name,
+        "user": run.caller(),
+        "dry_run": dry_run,
+        "params": params,
+    });
+    let secrets = spec.params.iter().filter(|param| param.secret);
+    let command = PluginCommand {
+        plugin: job.plugin.name.clone(),
+        archive: FileContent { sha256: job.plugin.sha256, bytes: job.archive_bytes },
+        input: input.as_object().cloned().unwrap_or_default(),
+        secret_params: secrets.map(|param| param.name.clone()).collect(),
+        writes: if dry_run { Vec::new() } else { spec.writes.clone() },
+        may_merge: spec.kind == PluginJobKind::Modify,
+        memory_mib: spec.memory_mib,
+        processes: spec.processes,
+    };
+    Ok(CommandRequest {
+        argv: job.arguments(run.params())?,
+        timeout_s: spec.timeout_s,
+        plugin: Some(Box::new(command)),
+        ..CommandRequest::default()
+    })
+}
+
+/// The last line of a failed program's log, unless the node has a reason of its own.
+fn last_words(record: &CommandRecord) -> Option<String> {
+    let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;
+    Some(line.chars().filter(|c| !c.is_control()).take(LAST_LINE_CHARS_MAX).collect())
+}
+
+/// Returns the node's result, and the rest of what the program wrote.
+async fn run_on_node(
+    run: Run,
+    request: CommandRequest,
+    node: u32,
+) -> (JobResultOnNode, Option<ProgramResult>) {
+    let key = format!("run-n{node}");
+    let timeout_s = request.timeout_s;
+    let ended = run.run_command(CommandRequest { key: key.clone(), node, ..request }).await;
+    let mut end = JobResultOnNode::from_result(&ended);
+    let Ok(record) = ended else { return (end, None) };
+    let mut written = match run.world().program_result(&key).await {
+        Ok(written) => written,
+        Err(why) => return (end.into_failure(why.to_string()), None),
+    };
+    let remark = record.evidence.iter().filter(|_| end.outcome == Outcome::Ok);
+    for warning in written.warnings.iter().chain(remark) {
+        run.warn(format!("node {node}: {warning}"));
+    }
+    if let Some(line) = last_words(&record) {
+        end.error = format!("{}: {line}", end.error);
+    }
+    if record.result == "timeout" {
+        end.error = format!("{}: `timeout_s` is {timeout_s}", end.error);
+    }
+    if end.outcome != Outcome::Ok {
+        end.output["error"] = json!(end.error);
+    }
+    if let Some(output) = written.output.take() {
+        end.output["output"] = output;
+    }
+    (end, Some(written))
+}
+
+/// Writes the program's patch, unless a secret in it would be stored in clear.
+fn merge_into_config(run: &Run, plugin: &str, written: ProgramResult) -> Result<(), JobError> {
+    let Some(patch) = written.merge.filter(|patch| !patch.is_empty()) else { return Ok(()) };
+    let patch = Value::Object(patch);
+    refuse_reserved_key(&patch)?;
+    let root = path(&["app", plugin]);
+    let marked = secret_paths(&run.config(), &root, &patch);
+    for keys in &written.secret_paths {
+        let at = keys.iter().fold(root.clone(), |at, key| at.child(key));
+        if !marked.iter().any(|secret| secret.covers(&at)) {
+            return Err(JobError::failed(format!(
+                "its `merge` has a secret for {at}; mark that path as one with config_schema_set"
+            )));
+        }
+    }
+    apply_patch(run, &root, &patch, false)
+}
+
+async fn run_once(
+    run: &Run,
+    job: &InstalledPluginJob,
+    request: CommandRequest,
+) -> Result<Value, JobError> {
+    let first_online = async {
+        let nodes = node_selector::without_suspended(run, chosen_nodes(run, job)?)?;
+        let is_online = |node: &&u32| run.cluster().node_state(**node) == MemberLiveness::Online;
+        let offline = || format!("{} offline", node_selector::format_nodes_with_verb(&nodes));
+        nodes.iter().find(is_online).copied().ok_or_else(|| JobError::NotRun(offline()))
+    };
+    let node = run.memoize_across_reruns("node", first_online).await?;
+    let (mut end, written) = run_on_node(run.clone(), request, node).await;
+    let output = end.output["output"].take();
+    if end.outcome != Outcome::Ok {
+        let text = format!("node {node}: {}", end.error);
+        return Err(JobError::Partly { outcome: end.outcome, text, output });
+    }
+    merge_into_config(run, &job.plugin.name, written.unwrap_or_default())?;
+    Ok(output)
+}
+
+pub(crate) async fn run_plugin_job(
+    run: &Run,
+    job: &InstalledPluginJob,
+    dry_run: bool,
+) -> Result<Value, JobError> {
+    let request = build_request(run, job, dry_run)?;
+    if job.spec.runs_once() {
+        return run_once(run, job, request).await;
+    }
+    let nodes = node_selector::without_suspended(run, chosen_nodes(run, job)?)?;
+    let each = |node: u32| {
+        let ended = run_on_node(run.clone(), request.clone(), node);
+        Box::pin(async move { ended.await.0 }) as _
+    };
+    run_in_batches(run, &nodes, RollingNodeBatchLimits::from_params(run, nodes.len()), each).await
+}

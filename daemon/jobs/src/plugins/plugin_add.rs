@@ -1,0 +1,78 @@
+//! `plugin_add`: installs an archive from the bucket `plugins`, or replaces an older version.
+
+use super::plugin_lookup::{self, schedules_of, users_by_node};
+use crate::app_section_writes::refuse_reserved_key;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::bucket_files::{self, FileContent, PLUGIN_BUCKET};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::plugins::{self, PluginEntry, SECTION};
+use tiebeam_proto::plugin::PluginManifest;
+use tiebeam_proto::{Kind, RpcError};
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "plugin_add",
+        kind: Kind::Modify,
+        summary: "Install a plug-in, or another version of it",
+        description: "`tiebeam plugin add` uploads a folder and runs this job. A job that has \
+            begun keeps its version, and one that still waits ends in `conflict`. To go back, add \
+            the older file.",
+        params: &[Param::mandatory("file", ParamType::Line, "a tar archive in the bucket plugins")],
+        examples: &[r#"{"file": "disk-1.0.tar"}"#],
+        locks: |_, _| vec![JobPathLock::write(SECTION)],
+        state_check: |state, _, params| find_archive(state, params).map(drop),
+        ..plugin_lookup::READ
+    },
+    run: |run| Box::pin(plugin_add(run)),
+};
+
+fn find_archive<'a>(state: &State, params: &'a Params) -> Result<(&'a str, FileContent), RpcError> {
+    let file = params.get("file").and_then(Value::as_str).unwrap_or_default();
+    let prefix = format!("{PLUGIN_BUCKET}/");
+    let found = state.files.get(format!("{prefix}{file}").as_str());
+    found.map(|found| (file, found.content())).ok_or_else(|| {
+        let known = bucket_files::files_with_prefix(&state.files, &prefix, None);
+        RpcError::no_such("file", "archive", file, known.map(|(path, _)| &path[prefix.len()..]))
+    })
+}
+
+/// Warns of what would keep a job from being run.
+async fn warn_of_obstacles(run: &Run, manifest: &PluginManifest) {
+    let state = run.state();
+    for (name, job) in &manifest.jobs {
+        let is_missing =
+            |group: &&String| state.config.get_by_segments(&["groups", group]).is_none();
+        for group in job.groups.iter().filter(is_missing) {
+            run.warn(format!("{name} allows the group {group}, which does not exist"));
+        }
+    }
+    let old = plugins::plugin_entry(&state.config, &manifest.name).map(|old| old.jobs);
+    let is_dropped = |job: &str| {
+        old.as_ref().is_some_and(|old| old.contains_key(job)) && !manifest.jobs.contains_key(job)
+    };
+    for schedule in schedules_of(run, is_dropped) {
+        run.warn(format!("the schedule {schedule} will fail, because this version lacks its job"));
+    }
+    for (node, user) in users_by_node(run, &manifest.name).await {
+        if let Err(why) = user {
+            run.warn(format!("node {node} will not run it: {why}"));
+        }
+    }
+}
+
+async fn plugin_add(run: Run) -> Result<Value, JobError> {
+    let (file, archive) = find_archive(&run.state(), run.params())?;
+    let manifest = run.world().files().read_plugin(archive).await?;
+    warn_of_obstacles(&run, &manifest).await;
+    let PluginManifest { name, version, jobs, .. } = manifest;
+    let output = json!({"name": name, "version": version, "jobs": Vec::from_iter(jobs.keys())});
+    let FileContent { sha256, bytes } = archive;
+    let entry = json!(PluginEntry { version, file: file.to_owned(), sha256, bytes, jobs });
+    refuse_reserved_key(&entry)?;
+    run.set_config(&path(&[SECTION, &name]), entry)?;
+    Ok(output)
+}

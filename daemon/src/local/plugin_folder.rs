@@ -1,0 +1,113 @@
+//! The unpacked plug-ins and the folders of their runs: `<files.folder>/plugins`.
+
+use super::plugin_archive::visit_files;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use tiebeam_core::live_job::parse_job_id;
+use tiebeamd_host::run_folder::remove_run_folder;
+use tiebeamd_store::blobs::is_digest;
+use tiebeamd_store::durable_file::{create_readable_dirs, sync_folder_io};
+
+const PLUGINS: &str = "plugins";
+const RUNS: &str = "runs";
+const UNPACKING: &str = "unpacking";
+
+/// Held while a version is unpacked or removed.
+static CHANGE_LOCK: Mutex<()> = Mutex::new(());
+
+/// Every method blocks.
+#[derive(Clone, Debug)]
+pub struct PluginFolder {
+    /// The canonical path of `files.folder`.
+    files_folder: PathBuf,
+}
+
+fn names_in(folder: &Path) -> Vec<String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+impl PluginFolder {
+    /// Creates the folders that do not exist yet.
+    pub fn open(files_folder: &Path) -> io::Result<PluginFolder> {
+        create_readable_dirs(&files_folder.join(PLUGINS).join(RUNS))?;
+        Ok(PluginFolder { files_folder: files_folder.canonicalize()? })
+    }
+
+    /// Returns `None` if no plug-in has run here.
+    pub fn open_existing(files_folder: &Path) -> Option<PluginFolder> {
+        let folder = PluginFolder { files_folder: files_folder.canonicalize().ok()? };
+        folder.runs_path().is_dir().then_some(folder)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.files_folder
+    }
+
+    pub fn unpacked_path(&self, digest: &str) -> PathBuf {
+        self.files_folder.join(PLUGINS).join(digest)
+    }
+
+    pub fn runs_path(&self) -> PathBuf {
+        self.files_folder.join(PLUGINS).join(RUNS)
+    }
+
+    pub fn run_path(&self, job: &str) -> PathBuf {
+        self.runs_path().join(job)
+    }
+
+    pub fn has_runs(&self) -> bool {
+        !names_in(&self.runs_path()).is_empty()
+    }
+
+    /// A version gets its name only when all its files are durable.
+    pub fn unpack(&self, archive: impl Read, digest: &str) -> io::Result<()> {
+        let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = self.unpacked_path(digest);
+        if target.is_dir() {
+            return Ok(());
+        }
+        let staging = self.unpacked_path(UNPACKING);
+        // It exists only after a crash.
+        let _ = fs::remove_dir_all(&staging);
+        create_readable_dirs(&staging)?;
+        visit_files(archive, |path, mode, content| {
+            let path = staging.join(path);
+            let folder = path.parent().unwrap_or(&staging);
+            create_readable_dirs(folder)?;
+            let mut file = File::create_new(&path)?;
+            io::copy(content, &mut file)?;
+            file.set_permissions(Permissions::from_mode(if mode & 0o100 == 0 {
+                0o644
+            } else {
+                0o755
+            }))?;
+            file.sync_all().and_then(|()| sync_folder_io(folder))
+        })?;
+        fs::rename(staging, target)
+    }
+
+    /// Removes the versions and the folders of runs that nothing needs any more.
+    pub fn remove_unused(
+        &self,
+        is_version_used: impl Fn(&str) -> bool,
+        is_job_over: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
+        let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let staging = self.unpacked_path(UNPACKING);
+        let versions = names_in(&self.files_folder.join(PLUGINS));
+        for digest in versions.iter().filter(|name| is_digest(name) && !is_version_used(name)) {
+            // The rename comes first, so that a crash leaves no half version under its name.
+            let _ = fs::remove_dir_all(&staging);
+            fs::rename(self.unpacked_path(digest), &staging)?;
+            fs::remove_dir_all(&staging)?;
+        }
+        let runs = names_in(&self.runs_path());
+        let over = runs.iter().filter(|job| parse_job_id(job).is_some() && is_job_over(job));
+        let results = Vec::from_iter(over.map(|job| remove_run_folder(&self.run_path(job))));
+        results.into_iter().collect()
+    }
+}

@@ -1,0 +1,31 @@
+//! Placeholders such as `{site}` in a program's arguments.
+
+/// Replaces each `{KEY}` for which `value_of` has an answer. Other braces are left alone, because
+/// the arguments of awk contain them. A value is never searched for placeholders itself.
+///
+/// # Errors
+/// The first error of `value_of`.
+pub fn expand<E>(
+    template: &str,
+    mut value_of: impl FnMut(&str) -> Option<Result<String, E>>,
+) -> Result<String, E> {
+    let mut pieces = template.split('{');
+    let mut text = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.split_once('}').and_then(|(key, rest)| Some((value_of(key)?, rest))) {
+            Some((value, rest)) => text.extend([value?.as_str(), rest]),
+            None => text.extend(["{", piece]),
+        }
+    }
+    Ok(text)
+}
+
+/// Whether the template has a placeholder for `key`.
+pub fn mentions(template: &str, key: &str) -> bool {
+    template.contains(&format!("{{{key}}}"))
+}
+
+/// Whether a value has turned the argument into an option of the program.
+pub fn injects_option(template: &str, expanded: &str) -> bool {
+    expanded.starts_with('-') && template.starts_with('{')
+}
