@@ -57,6 +57,16 @@
   # (changes live; TIEBEAMD_IMAGES_FOLDER)
 #  folder: null
 
+#files:
+  # The directory in which this node keeps a copy of each bucket, for its programs. It
+  # must be outside the data directory. Under systemd the default is /var/cache/tiebeam.
+  # (changes live; TIEBEAMD_FILES_FOLDER)
+#  folder: null
+
+  # ADDRESS:PORT of a second TLS port, which serves only the buckets to BucketFS clients.
+  # (changes live; TIEBEAMD_FILES_LISTEN)
+#  listen: null
+
 #databases:
   # The directories in which volumes are created, by name: {disk1: /srv/tiebeam}.
   # A node without disks takes no database. A disk must be outside the data directory.
@@ -85,6 +95,11 @@
   # Nothing runs as uid 0 unless `root` is named here.
   # (changes live; TIEBEAMD_EXEC_USERS)
 #  users: ["nobody"]
+
+  # The plug-ins that may run, as NAME or NAME:USER, where * is any name. The default
+  # user is nobody. An entry lets the administrators run any program as its user.
+  # (changes live; TIEBEAMD_EXEC_PLUGINS)
+#  plugins: []
 
   # Maximum output kept per command. Further output is dropped and counted.
   # (changes live; TIEBEAMD_EXEC_OUTPUT_BYTES_MAX)

@@ -119,6 +119,13 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("console", |s| s.render_value(&json!("https://n11:20003/console/#code=abc"))),
     ("whoami", |s| s.render_value(&json!({"user": "alice", "groups": ["exausers"]}))),
     ("databases", |s| databases::render_database_table(&replies::databases(), s)),
+    ("bucket", |s| {
+        let file = json!({"path": "models/größe.bin", "bytes": 3_500_000, "job": "11.42"});
+        commands::bucket::render_file_table(vec![file], s)
+    }),
+    ("plugin", |s| {
+        s.render_value(&json!({"name": "wiki", "version": "1", "jobs": ["wiki_hello"]}))
+    }),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
     ("verify", |s| verify::render_verification_report(&replies::folder_report(), s)),

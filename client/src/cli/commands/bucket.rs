@@ -169,13 +169,18 @@ fn list_files(session: &mut CliSession, prefix: &str) -> Result<(), CliError> {
             _ => break,
         }
     }
-    let is_terminal = session.screen.terminal;
+    session.print(&render_file_table(files, &session.screen))
+}
+
+/// Renders the rows of `file_list`.
+pub fn render_file_table(files: Vec<Value>, screen: &OutputSettings) -> String {
+    let is_terminal = screen.terminal;
     let cells = |file: &Value| {
         let bytes = file["bytes"].as_u64().unwrap_or(0);
         let size = if is_terminal { format_bytes(bytes) } else { bytes.to_string() };
         vec![text_of(&file["path"]), size, text_of(&file["job"])]
     };
-    session.print(&render_list(&session.screen, files, &["path", "size", "job"], cells))
+    render_list(screen, files, &["path", "size", "job"], cells)
 }
 
 /// Goes on after a path that is no file, and then exits with 1, as `rm` does.

@@ -195,8 +195,7 @@ fn right_check_applies_the_same_rules_as_a_real_call() {
             assert_eq!(may("root")["allowed"], true, "{job} {whom}");
         }
     }
-    let unknown = cluster.admission_error("right_check", json!({"job": "nonsense"}));
-    assert_eq!(unknown.field.as_deref(), Some("job"));
+    ask("admin", json!({"job": "nonsense"})).assert_outcome(Failed, "no job of that name");
     let expected = RequiredRights {
         bucket: None,
         scope: None,

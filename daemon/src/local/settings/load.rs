@@ -268,13 +268,14 @@ mod tests {
             "rpc.on_follower" => ("forward", "forward"),
             "rpc.origins" => ("https://a,https://b", "[\"https://a\", \"https://b\"]"),
             "rpc.hosts" => ("a,b", "[a, b]"),
-            "metrics.listen" | "images.listen" | "images.advertise" => {
+            "metrics.listen" | "images.listen" | "images.advertise" | "files.listen" => {
                 ("127.0.0.1:9", "\"127.0.0.1:9\"")
             }
-            "images.folder" => ("/srv/a", "/srv/a"),
+            "images.folder" | "files.folder" => ("/srv/a", "/srv/a"),
             "databases.disks" => ("a=/srv/a", "{a: /srv/a}"),
             "exec.allow" | "databases.programs" => ("/bin/a", "[/bin/a]"),
             "exec.users" => ("a,root", "[a, root]"),
+            "exec.plugins" => ("wiki,db2:root", "[wiki, 'db2:root']"),
             "log.level" => ("warn", "warn"),
             "log.format" => ("json", "json"),
             "unix_socket.group" => ("wheel", "wheel"),
