@@ -67,6 +67,11 @@
   # (changes live; TIEBEAMD_FILES_LISTEN)
 #  listen: null
 
+  # The directories below which templates may write. Whoever may write into one such as
+  # /etc/cron.d can run any program as root.
+  # (changes live; TIEBEAMD_FILES_ALLOW)
+#  allow: []
+
 #databases:
   # The directories in which volumes are created, by name: {disk1: /srv/tiebeam}.
   # A node without disks takes no database. A disk must be outside the data directory.

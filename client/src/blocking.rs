@@ -103,6 +103,16 @@ impl Client {
         self.block_on(self.inner.job_list())
     }
 
+    /// See [`crate::Client::config_reveal`].
+    pub fn config_reveal(&self, path: &str) -> Result<Value, Error> {
+        self.block_on(self.inner.config_reveal(path))
+    }
+
+    /// See [`crate::Client::config_watch`].
+    pub fn config_watch(&self, path: &str, known: &Value) -> Result<Value, Error> {
+        self.block_on(self.inner.config_watch(path, known))
+    }
+
     /// See [`crate::Client::job_help`].
     pub fn job_help(&self, name: &str) -> Result<String, Error> {
         self.block_on(self.inner.job_help(name))

@@ -45,6 +45,7 @@ pub mod verify;
 mod async_client;
 mod builder;
 mod cluster_clock;
+mod config_access;
 mod dns_resolver;
 mod error;
 mod event_stream;

@@ -1,7 +1,8 @@
 //! The program `tiebeamd`: reads its arguments and calls the library.
 //!
-//! The exec shim, the device probe and the database agent run from the same executable. They are
-//! detected first, because they read no settings and the shim must not start threads.
+//! The exec shim, the renderer, the device probe and the database agent run from the same
+//! executable. They are detected first, because they read no settings and the shim must not start
+//! threads.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -121,6 +122,9 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
 fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
+        Some(tiebeamd_host::managed_files::SUBCOMMAND) => {
+            return tiebeamd_host::managed_files::main();
+        }
         Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
         Some(tiebeamd_postgres::SUBCOMMAND) => return tiebeamd_postgres::main(),
         _ => {}

@@ -23,6 +23,7 @@ pub mod proof;
 pub mod record;
 pub mod report;
 pub mod result;
+pub mod rollout;
 pub mod rows;
 pub mod time;
 pub mod timeline;

@@ -319,7 +319,8 @@ pub struct AuditRecord {
     /// The last raft index that the reporting node had applied at the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// `login`, `login_failed`, `denied`, `auditor_read`, or `suppressed`. A change of rights has
+    /// `login`, `login_failed`, `denied`, `auditor_read`, `secret_read`, or `suppressed`. A change
+    /// of rights has
     /// no audit record, because the job that made it is recorded.
     pub audit: String,
     /// The node that observed the access.

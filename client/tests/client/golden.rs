@@ -126,6 +126,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("plugin", |s| {
         s.render_value(&json!({"name": "wiki", "version": "1", "jobs": ["wiki_hello"]}))
     }),
+    ("template", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
     ("verify", |s| verify::render_verification_report(&replies::folder_report(), s)),

@@ -87,6 +87,9 @@ pub enum ClusterEventBody {
     Config {
         /// The new revision.
         revision: u64,
+        /// The deepest path that covers all changes of the revision.
+        #[serde(skip)]
+        scope: Arc<str>,
         /// The id of the job that made the change.
         job: Arc<str>,
         #[serde(skip)]

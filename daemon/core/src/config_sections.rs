@@ -145,6 +145,12 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         "plugin_add or plugin_remove",
         ConfigRollbackRule::External,
     ),
+    define_section(
+        crate::templates::SECTION,
+        feature_level::TEMPLATES,
+        "template_set or template_remove",
+        ConfigRollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.

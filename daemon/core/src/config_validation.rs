@@ -50,6 +50,11 @@ pub fn is_account_name(text: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'_' || *b == b'-')
 }
 
+/// Whether the text can be a user's name. Unlike a group's, it may have `.` and `@`.
+pub fn is_user_name(text: &str) -> bool {
+    !text.starts_with(['.', '@']) && is_account_name(&text.replace(['.', '@'], "_"))
+}
+
 /// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
 pub fn validate_config(
     new: &ConfigTree,
@@ -65,7 +70,7 @@ pub fn validate_config(
         }
     }
     if touched.contains("users") || touched.contains("groups") {
-        check_users(new)?;
+        check_users(new, level)?;
         check_administrators(new, credentials)?;
     }
     if touched.contains("app") || touched.contains("schemas") {
@@ -93,12 +98,12 @@ fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<Con
         .unwrap_or_default()
 }
 
-fn check_users(tree: &ConfigTree) -> Result<(), ConfigViolation> {
+fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
     let mut ids = BTreeMap::new();
     let groups = section_entries(tree, "groups");
     for (name, node) in &groups {
         let at = path(&["groups", name]);
-        let id = validated_account_id(&at, name, node)?;
+        let id = validated_account_id(&at, is_account_name(name), node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the group id {id} belongs to {other}")));
         }
@@ -111,7 +116,8 @@ fn check_users(tree: &ConfigTree) -> Result<(), ConfigViolation> {
     let mut ids = BTreeMap::new();
     for (name, node) in section_entries(tree, "users") {
         let at = path(&["users", &name]);
-        let id = validated_account_id(&at, &name, &node)?;
+        let is_modern = level >= crate::feature_level::API_TOKENS && is_user_name(&name);
+        let id = validated_account_id(&at, is_modern || is_account_name(&name), &node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the user id {id} belongs to {other}")));
         }
@@ -122,10 +128,10 @@ fn check_users(tree: &ConfigTree) -> Result<(), ConfigViolation> {
 
 fn validated_account_id(
     at: &ConfigPath,
-    name: &str,
+    has_valid_name: bool,
     entry: &ConfigNode,
 ) -> Result<i64, ConfigViolation> {
-    if !is_account_name(name) {
+    if !has_valid_name {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
     }
     match entry.leaf_child_value("id").and_then(Value::as_i64) {

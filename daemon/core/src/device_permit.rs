@@ -1,4 +1,4 @@
-//! Permits, which authorize specific actions on specific devices.
+//! Permits, which authorize specific jobs on specific devices or paths of the configuration.
 //!
 //! When a call is admitted, the permits that authorize it are stored in the call's
 //! [`JobPermitsAndDeviceAction`]. The actions and devices of a permit never change. When the log
@@ -24,6 +24,12 @@ pub struct Permit {
     pub may: Vec<String>,
     /// Selectors of devices.
     pub devices: Vec<String>,
+    /// Paths below `app`. A permit has either these or `devices`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+    /// Whether the holder may read the secrets at those paths.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reveal: bool,
     /// The user who issued the permit.
     pub by: String,
     /// The permit's expiry, in microseconds of cluster time. In a job result that is not applied

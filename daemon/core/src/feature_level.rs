@@ -49,10 +49,15 @@ pub const BACKUPS: u32 = 13;
 pub const FILES: u32 = 14;
 /// From this feature level on, there are plug-ins.
 pub const PLUGINS: u32 = 15;
+/// From this feature level on, there are API tokens, permits for paths, and user names with `.` or
+/// `@`.
+pub const API_TOKENS: u32 = 16;
+/// From this feature level on, there are templates.
+pub const TEMPLATES: u32 = 17;
 
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = PLUGINS + 1;
+pub const NEXT: u32 = TEMPLATES + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped
@@ -82,7 +87,9 @@ impl State {
         if self.feature_level < PER_NODE {
             return locks.to_vec();
         }
-        locks.iter().flat_map(|lock| lock.narrow_to_nodes(nodes)).collect()
+        let kept =
+            locks.iter().filter(|lock| !lock.path.starts_with(crate::templates::LOCK_PREFIX));
+        kept.flat_map(|lock| lock.narrow_to_nodes(nodes)).collect()
     }
 }
 

@@ -27,7 +27,7 @@ pub struct ClusterSettingDeclaration {
 }
 
 /// Every setting.
-pub const SETTINGS: [ClusterSettingDeclaration; 8] = [
+pub const SETTINGS: [ClusterSettingDeclaration; 9] = [
     ClusterSettingDeclaration {
         section: "history",
         key: "bytes_max",
@@ -76,6 +76,13 @@ pub const SETTINGS: [ClusterSettingDeclaration; 8] = [
         kind: ClusterSettingType::Int(60, 86_400),
         default: "28800",
         about: "How long, in seconds, a token of user_login is good when the caller does not say",
+    },
+    ClusterSettingDeclaration {
+        section: "login",
+        key: "token_ttl_s_max",
+        kind: ClusterSettingType::Int(0, 315_360_000),
+        default: "0",
+        about: "How long, in seconds, a new API token may be valid; 0: no limit",
     },
     ClusterSettingDeclaration {
         section: "ssl",

@@ -4,7 +4,7 @@
 //! repeats a parameter's value, because it may be a misplaced secret.
 
 use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
-use crate::config_validation::is_account_name;
+use crate::config_validation::{is_account_name, is_user_name};
 use crate::feature_level;
 use crate::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
@@ -387,6 +387,9 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
         }
         ParamType::Text if text.is_none_or(|t| t.chars().any(is_forbidden_control)) => {
             type_error("a string without control characters other than tabs and line ends")
+        }
+        ParamType::UserName if !text.is_some_and(is_user_name) => {
+            type_error("a name: ^[a-z_][a-z0-9_.@-]{0,31}$")
         }
         ParamType::Name if !text.is_some_and(is_account_name) => {
             type_error("a name: ^[a-z_][a-z0-9_-]{0,31}$")

@@ -20,8 +20,10 @@ pub enum ParamType {
     Line,
     /// Text of several lines: no control characters but tab and line ends.
     Text,
-    /// A user's or group's name.
+    /// The name of a group, a job or a system user.
     Name,
+    /// The name of a user of the cluster.
+    UserName,
     /// A path in the configuration.
     Path,
     /// An integer, or a string of digits.
@@ -57,6 +59,7 @@ impl ParamType {
             ParamType::Line
             | ParamType::Text
             | ParamType::Name
+            | ParamType::UserName
             | ParamType::Path
             | ParamType::JobId => "str",
             ParamType::Int => "int",
@@ -72,6 +75,9 @@ impl ParamType {
         match self {
             ParamType::Line | ParamType::Path => json!({"type": "string"}),
             ParamType::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
+            ParamType::UserName => {
+                json!({"type": "string", "pattern": "^[a-z_][a-z0-9_.@-]{0,31}$"})
+            }
             ParamType::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
             ParamType::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
             ParamType::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),

@@ -9,6 +9,7 @@
 //! catalogue. Time, ids and random values arrive inside entries. The crate's `clippy.toml` enforces
 //! this. Apply panics on a broken invariant, so that the node stops rather than diverges.
 
+pub mod api_tokens;
 pub mod apply;
 pub mod apply_effects;
 pub mod bucket_files;
@@ -48,6 +49,7 @@ pub mod replicated_state;
 pub mod saved_plans;
 pub mod schedules;
 pub mod state_snapshot;
+pub mod templates;
 pub mod tree_diff;
 pub mod unconfirmed_changes;
 pub mod user_name_reuse;

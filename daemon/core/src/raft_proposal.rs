@@ -190,6 +190,10 @@ pub enum PlannedStateWrite {
         /// The permit's number.
         id: u64,
     },
+    /// Stores an API token.
+    ApiToken { id: String, token: Box<crate::api_tokens::ApiToken> },
+    /// Deletes an API token.
+    ApiTokenRevoke { id: String },
     /// Ends the countdown of an unconfirmed change, because it is confirmed or reverted.
     ResolveUnconfirmed {
         /// The id of the job that made the change.
@@ -425,6 +429,8 @@ bodies! {
     Database(crate::database_failover::DatabaseStepProposal) = 24,
     /// The wall clock was corrected, so the schedules count from now.
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
+    /// An API token was used.
+    TokenUsed(crate::api_tokens::ApiTokenUse) = 26,
 }
 
 /// Expires a device request whose result was never reported.

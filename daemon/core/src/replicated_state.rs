@@ -215,6 +215,11 @@ pub struct State {
     /// devices.
     #[serde(default, skip_serializing_if = "DevicePermitTable::never_had_any")]
     pub permits: DevicePermitTable,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub api_tokens: crate::api_tokens::ApiTokens,
+    /// The last rollout of each template.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub rollouts: OrdMap<String, crate::templates::LastRollout>,
     /// The most recent actions on each device.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
@@ -348,7 +353,7 @@ impl State {
 
     /// A user's configuration path; `None` if `user` is not a valid name.
     pub fn user_path(user: &str) -> Option<ConfigPath> {
-        crate::config_validation::is_account_name(user).then(|| path(&["users", user]))
+        crate::config_validation::is_user_name(user).then(|| path(&["users", user]))
     }
 
     /// The revision of a user's entry. Any change to the entry invalidates the user's tokens.

@@ -62,6 +62,45 @@ pub fn revert_changes(
     Ok(tree)
 }
 
+/// The deepest path that covers all of these changes.
+pub fn common_ancestor(changes: &[Change]) -> &str {
+    let mut common = changes.first().map_or("", |change| change.path.as_str());
+    for change in changes {
+        let is_below = |above: &str| {
+            let rest = change.path.strip_prefix(above);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        while !common.is_empty() && !is_below(common) {
+            common = common.rsplit_once('/').map_or("", |(parent, _)| parent);
+        }
+    }
+    common
+}
+
+/// The changes at and below `at`. A change above it is cut down to its part there.
+pub fn changes_within(changes: &[Change], at: &ConfigPath) -> Vec<Change> {
+    let narrow = |change: &Change| {
+        let changed = ConfigPath::from_unchecked(&change.path);
+        if !changed.covers(at) {
+            return at.covers(&changed).then(|| change.clone());
+        }
+        let part = |whole: &Option<serde_json::Value>| {
+            let mut names = at.segments().skip(changed.depth());
+            names.try_fold(whole.as_ref()?, |value, name| value.get(&*name)).cloned()
+        };
+        let old = part(&change.old);
+        let value = part(&change.value);
+        let op = match (&old, &value) {
+            _ if old == value => return None,
+            (None, _) => ChangeOp::Add,
+            (_, None) => ChangeOp::Remove,
+            _ => ChangeOp::Replace,
+        };
+        Some(Change { old, op, path: at.as_str().to_owned(), value })
+    };
+    changes.iter().filter_map(narrow).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

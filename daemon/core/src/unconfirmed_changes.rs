@@ -125,6 +125,9 @@ pub fn irreversible_effect(
         PlannedStateWrite::Permit { .. } | PlannedStateWrite::PermitRevoke { .. } => {
             Some("a change of permits")
         }
+        PlannedStateWrite::ApiToken { .. } | PlannedStateWrite::ApiTokenRevoke { .. } => {
+            Some("a change of API tokens")
+        }
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::ClockAccept { .. }

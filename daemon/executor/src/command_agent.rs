@@ -310,9 +310,10 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     }
 
     /// Whether a cancel or the deadline may stop the command. Device requests are exempt, because
-    /// an interrupted power cycle would leave the machine off.
+    /// an interrupted power cycle would leave the machine off. So are commands that undo a step.
     pub fn can_be_stopped(&self) -> bool {
-        self.is_in_progress() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
+        let terms = self.command.as_ref().map(|command| command.terms).unwrap_or_default();
+        self.is_in_progress() && !terms.expires && !terms.restores
     }
 
     /// Whether the command has no result yet and is not being stopped.

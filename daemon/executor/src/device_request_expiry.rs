@@ -3,6 +3,7 @@
 
 use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;
+use tiebeam_core::live_job::JobNodeCommand;
 
 /// The maximum number of concurrent device requests per node, which is half of a node's limit on
 /// concurrent commands.
@@ -32,11 +33,14 @@ pub fn has_free_device_request_slot(state: &State, node: u32) -> bool {
         < REQUESTS_MAX
 }
 
-/// Whether a job that is being stopped still waits for a device request, or for a child job that
-/// acts on a device.
+/// Whether a job that is being stopped still waits for a device request, for a command that undoes
+/// a step, or for a child job that acts on a device.
 pub fn has_pending_device_requests(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);
+    let is_restoring =
+        |one: &JobNodeCommand| one.terms.restores && state.clock_us < one.deadline_us;
     job.unresolved_device_requests().next().is_some()
+        || job.open_commands().any(is_restoring)
         || running.any(|part| part.own_device_action().is_some() && part.child_key(job).is_some())
 }

@@ -13,6 +13,7 @@ import { catalogue } from "./pages/catalogue.js";
 import { overview } from "./pages/overview.js";
 import { permits } from "./pages/permits.js";
 import { schedules } from "./pages/schedules.js";
+import { templates } from "./pages/templates.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
 import { initSession, session } from "./session.js";
@@ -37,6 +38,7 @@ const PAGES = new Map(
     history: timeline,
     permits,
     schedules,
+    templates,
   }),
 );
 /** Minimum time between loads. A busy cluster has thousands of events a second. */

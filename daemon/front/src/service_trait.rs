@@ -30,6 +30,13 @@ pub enum AuthMethod {
         /// The token's id, by which `user_logout` revokes it.
         token_id: String,
     },
+    /// A token of `token_create`.
+    ApiToken {
+        /// The token's id in State.
+        id: String,
+        /// The name that its creator gave it.
+        name: String,
+    },
     /// A verified client certificate.
     Certificate {
         /// The certificate's subject, as in [`ClientCertificate::subject`].
@@ -50,6 +57,7 @@ impl AuthMethod {
         match self {
             AuthMethod::Basic => "basic",
             AuthMethod::Bearer { .. } => "bearer",
+            AuthMethod::ApiToken { .. } => "api_token",
             AuthMethod::Certificate { .. } => "certificate",
             AuthMethod::Unix { .. } => "unix",
         }
@@ -68,6 +76,21 @@ pub struct AuthenticatedCaller {
     pub expires_us: Option<u64>,
     /// The revision of the user's credentials in the replicated state when the login was verified.
     pub credential_revision: u64,
+}
+
+impl AuthenticatedCaller {
+    /// Whether the caller has logged in with a token of `token_create`.
+    pub fn has_api_token(&self) -> bool {
+        matches!(self.via, AuthMethod::ApiToken { .. })
+    }
+
+    /// What a record shows in place of the header `Authorization`.
+    pub fn authorization_for_record(&self, scheme: &str) -> String {
+        match &self.via {
+            AuthMethod::ApiToken { name, .. } => format!("{scheme} {} (token {name})", self.user),
+            _ => format!("{scheme} {}", self.user),
+        }
+    }
 }
 
 /// The contents of a client certificate whose chain is verified. [`DaemonApiService::login`] maps
@@ -184,6 +207,13 @@ pub struct RpcCallContext {
     /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
     /// call then returns immediately.
     pub stop: CancellationToken,
+}
+
+impl RpcCallContext {
+    /// Whether the caller has logged in with a token of `token_create`.
+    pub fn has_api_token(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.has_api_token())
+    }
 }
 
 /// A node's request to join (`/join`). The type has no `Debug`, because it holds a token.

@@ -104,8 +104,21 @@ impl NodeCommandPolicy {
         &self,
         argv: &[String],
     ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {
+        self.authorize_program_as(argv, None)
+    }
+
+    /// The same for a given user.
+    ///
+    /// # Errors
+    /// The policy forbids the program or the user, or one of them does not exist.
+    pub fn authorize_program_as(
+        &self,
+        argv: &[String],
+        user: Option<String>,
+    ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {
+        let spec = CommandSpec { user, ..CommandSpec::new(argv) };
         let LaunchSpec { program, account, .. } =
-            self.authorize_command(&CommandSpec::new(argv), CommandProgramOrigin::Caller)?;
+            self.authorize_command(&spec, CommandProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
 

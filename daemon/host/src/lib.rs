@@ -26,6 +26,7 @@ mod command_state;
 mod error;
 mod exec_policy;
 mod exec_program;
+pub mod managed_files;
 pub mod open_file_limit;
 mod output_capture;
 mod process_tree;
@@ -305,6 +306,11 @@ impl LocalCommandRunner {
         let dir = self.command_dir(job, key)?;
         let why = why.to_owned();
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
+    }
+
+    /// The file into which a command of the daemon's own program writes its result.
+    pub fn program_result_path(&self, job: &str, key: &str) -> Result<PathBuf, CommandRunnerError> {
+        Ok(self.command_dir(job, key)?.result_path())
     }
 
     /// The result that an ended command's program wrote, as JSON. It may hold secrets.

@@ -127,7 +127,9 @@ pub(crate) fn write_value_sealing_secrets(
                 run.last_change_revision(&at);
                 run.set_config(&at, leaf)?;
             }
-            None => run.set_secret(&at, &given)?,
+            None if crate::path_permits::may_reveal(run, &at) => run.set_secret(&at, &given)?,
+            // Without a new revision, the caller would learn that a guess is right.
+            None => run.replace_secret(&at, &given)?,
         }
     }
     Ok(())
@@ -215,7 +217,7 @@ pub(crate) fn secret_paths(
 }
 
 /// Removes every path that lies below another path in the list.
-fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
+pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
     let places: BTreeSet<ConfigPath> = places.into_iter().collect();
     let covered = |place: &ConfigPath| places.iter().any(|p| p != place && p.covers(place));
     places.iter().filter(|place| !covered(place)).cloned().collect()

@@ -155,6 +155,13 @@ pub static JOBS: &[&Job] = &[
     &crate::storage::volume_redundancy::INCREASE,
     &crate::storage::data_volume::INFO,
     &crate::storage::data_volume::LIST,
+    &crate::templates::template_apply::JOB,
+    &crate::templates::template_list::JOB,
+    &crate::templates::template_set::REMOVE,
+    &crate::templates::template_set::SET,
+    &crate::users::api_tokens::CREATE,
+    &crate::users::api_tokens::LIST,
+    &crate::users::api_tokens::REVOKE,
     &crate::users::user_create::JOB,
     &crate::users::user_delete::JOB,
     &crate::users::user_info::JOB,
@@ -255,5 +262,7 @@ pub fn rights_with_permit_scope(
 ) -> RequiredRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
+    // Most changes of the configuration are not by permit, and their log entries stay small.
+    let scope = scope.filter(|it| !it.permits.is_empty() || declaration.group != "configuration");
     RequiredRights { scope, ..declared_rights(declaration, params) }
 }

@@ -75,6 +75,9 @@ pub struct CommandRequest {
     /// Makes `argv` the program of a plug-in, which the node unpacks and isolates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plugin: Option<Box<PluginCommand>>,
+    /// A step of a template's rollout to perform instead of running `argv`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<Box<TemplateCommand>>,
     /// The policy for a device request, such as whether the request expires. The policy is stored
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
@@ -95,6 +98,14 @@ pub struct PluginCommand {
     pub may_merge: bool,
     pub memory_mib: u64,
     pub processes: u64,
+}
+
+/// One step of a rollout. The node takes the template and its values from the job's base revision.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct TemplateCommand {
+    pub name: String,
+    pub step: tiebeam_proto::rollout::RolloutStep,
+    pub force: bool,
 }
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.

@@ -402,6 +402,10 @@ fn dry_run_plan(draft: &ConfigDraft) -> JobPlan {
         "commands": [],
         "locks": [],
     });
+    let readers = tiebeam_core::templates::templates_reading(&draft.base_state().config, &changes);
+    if !readers.is_empty() {
+        plan["templates"] = json!(readers);
+    }
     let done = draft.clone().into_ok_plan(None);
     if draft.base_state().feature_level >= feature_level::CHANGE_CONTROL
         && let Some(what) = irreversible_effect(&done.writes, &changes)

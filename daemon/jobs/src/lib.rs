@@ -35,6 +35,7 @@ mod jobs;
 mod node_batches;
 mod node_selector;
 mod nodes;
+mod path_permits;
 pub mod plan_lookup;
 mod plugin_declarations;
 mod plugin_run;
@@ -42,6 +43,7 @@ mod plugins;
 pub mod reserved_names;
 pub mod schedules;
 mod storage;
+pub mod templates;
 mod users;
 
 pub use catalogue::{
@@ -57,6 +59,7 @@ pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};
 pub use job_execution::run_job_to_result;
+pub use users::api_tokens::changes_credentials;
 pub use users::user_init::USER_INIT;
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
+const LAST_LINE_CHARS_MAX: usize = 300;
+
 /// The `batch` parameter, shared by all jobs that run a command on several nodes.
 pub(crate) const BATCH: Param = Param::optional(
     "batch",
@@ -99,6 +101,13 @@ impl JobResultOnNode {
     pub fn into_failure(self, why: impl Into<String>) -> JobResultOnNode {
         JobResultOnNode { outcome: Outcome::Failed, error: why.into(), ..self }
     }
+}
+
+/// The last line of a failed program's log, unless the node has a reason of its own.
+pub(crate) fn last_words(record: &CommandRecord) -> Option<String> {
+    let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;
+    Some(line.chars().filter(|c| !c.is_control()).take(LAST_LINE_CHARS_MAX).collect())
 }
 
 /// The `result` value for a command that has no record.

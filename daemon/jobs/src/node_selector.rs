@@ -77,6 +77,15 @@ pub(crate) fn resolve_node_subset(state: &State, wanted: &Value) -> Option<Vec<u
     resolve_selectors(&members, wanted).ok().filter(|chosen| chosen.len() < members.len())
 }
 
+/// The entries of the nodes that match one of the selectors. A selector may match none.
+pub(crate) fn nodes_matching_any(state: &State, selectors: &[String]) -> BTreeMap<u32, Value> {
+    let mut members = node_entries_from_state(state);
+    let chosen = selectors.iter().flat_map(|one| matching_nodes(&members, one).unwrap_or_default());
+    let chosen = BTreeSet::from_iter(chosen);
+    members.retain(|node, _| chosen.contains(node));
+    members
+}
+
 fn resolve_selectors(members: &BTreeMap<u32, Value>, wanted: &Value) -> Result<Vec<u32>, String> {
     let mut chosen = BTreeSet::new();
     for selector in wanted.as_array().into_iter().flatten().filter_map(Value::as_str) {
@@ -123,7 +132,7 @@ pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
     is_suspended_in(&run.state(), node)
 }
 
-fn is_suspended_in(state: &State, node: u32) -> bool {
+pub(crate) fn is_suspended_in(state: &State, node: u32) -> bool {
     let at = State::node_path(node).child("suspended");
     state.config.redacted_value(&at) == Some(Value::Bool(true))
 }

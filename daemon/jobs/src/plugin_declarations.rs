@@ -5,16 +5,17 @@
 
 use crate::error::JobError;
 use crate::job_definition::Job;
-use crate::node_batches;
+use crate::{Run, node_batches};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::plugins::{self, InstalledPluginJob, PluginEntry, PluginVersion};
+use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
-use tiebeam_proto::plugin::{PluginJobKind, PluginParam, PluginParamType};
+use tiebeam_proto::plugin::{PluginJob, PluginJobKind, PluginParam, PluginParamType};
 
 static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
 
@@ -102,6 +103,27 @@ pub(crate) fn jobs_of(config: &ConfigTree, plugin: &str) -> &'static [Job] {
     let mut known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
     let declare = || plugins::plugin_entry(config, plugin).map(|entry| declare_jobs(plugin, entry));
     known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
+}
+
+/// Warns of the jobs with which another group can change what a template writes into its files.
+pub(crate) fn warn_of_template_writers<'a>(
+    run: &Run,
+    plugin: &str,
+    jobs: impl Iterator<Item = (&'a String, &'a PluginJob)>,
+    (name, template): (&str, &Template),
+) {
+    if !template.reads_path(&tiebeam_core::config_path::path(&["app", plugin])) {
+        return;
+    }
+    for (job, spec) in
+        jobs.filter(|(_, it)| it.kind == PluginJobKind::Modify && !it.groups.is_empty())
+    {
+        let groups = spec.groups.join(", ");
+        run.warn(format!(
+            "by {job}, {groups} can write into the files of the template {name}; limit the \
+             values with a schema"
+        ));
+    }
 }
 
 /// The job of a version that this process has seen, even if it is no longer installed.

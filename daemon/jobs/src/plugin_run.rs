@@ -2,7 +2,7 @@
 
 use crate::app_section_writes::{apply_patch, refuse_reserved_key, secret_paths};
 use crate::environment_traits::PluginCommand;
-use crate::node_batches::{JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
+use crate::node_batches::{JobResultOnNode, RollingNodeBatchLimits, last_words, run_in_batches};
 use crate::node_selector::{self, format_nodes};
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
@@ -13,9 +13,6 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::plugin::{PluginJobKind, ProgramResult};
-use tiebeam_proto::record::CommandRecord;
-
-const LAST_LINE_CHARS_MAX: usize = 300;
 
 /// The declared nodes that the caller has chosen, with the suspended ones.
 fn chosen_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobError> {
@@ -72,13 +69,6 @@ fn build_request(
         plugin: Some(Box::new(command)),
         ..CommandRequest::default()
     })
-}
-
-/// The last line of a failed program's log, unless the node has a reason of its own.
-fn last_words(record: &CommandRecord) -> Option<String> {
-    let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
-    let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;
-    Some(line.chars().filter(|c| !c.is_control()).take(LAST_LINE_CHARS_MAX).collect())
 }
 
 /// Returns the node's result, and the rest of what the program wrote.

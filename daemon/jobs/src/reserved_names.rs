@@ -7,7 +7,7 @@
 use tiebeam_proto::RpcError;
 
 /// Exact reserved names, sorted for binary search.
-const NAMES: [&str; 3] = ["token_issue", "token_list", "token_revoke"];
+const NAMES: [&str; 1] = ["token_issue"];
 
 /// Retired job names, each with the job that replaces it. Current job names use the word `node`
 /// only for a cluster member, and `device` for a managed machine.

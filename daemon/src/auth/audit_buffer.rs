@@ -42,6 +42,8 @@ pub enum AccessAuditEventKind {
     Denied,
     /// An auditor read the record of another user's job.
     AuditorRead,
+    /// `config_get` returned secrets in clear.
+    SecretRead,
 }
 
 impl AccessAuditEventKind {
@@ -52,6 +54,7 @@ impl AccessAuditEventKind {
             AccessAuditEventKind::LoginFailed => "login_failed",
             AccessAuditEventKind::Denied => "denied",
             AccessAuditEventKind::AuditorRead => "auditor_read",
+            AccessAuditEventKind::SecretRead => "secret_read",
         }
     }
 }
@@ -113,7 +116,10 @@ impl AuditBuffer {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, without_port(source), user, None);
         let mut object = object.map(sanitize_and_truncate);
-        if kind == AccessAuditEventKind::Denied {
+        let is_of_token = object.as_ref().is_some_and(|object| object.starts_with("token "));
+        if is_of_token
+            || matches!(kind, AccessAuditEventKind::Denied | AccessAuditEventKind::SecretRead)
+        {
             if self.has_too_many_objects(&key, object.as_ref()) {
                 object = Some(OTHER_OBJECTS.to_owned());
             }

@@ -8,6 +8,8 @@
 //! The code is on the request path, so it returns errors and never panics. A node that is not the
 //! master redirects the caller without calling this module.
 
+mod access_audit;
+mod api_token;
 pub mod audit_buffer;
 pub mod bearer_token;
 pub mod login_cache;
@@ -83,6 +85,8 @@ pub trait UserAccountLookup: Send + Sync {
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String>;
     /// Whether `user_logout` has revoked the token with this id.
     fn is_token_revoked(&self, id: &str) -> bool;
+    /// The API token with this id, even if it has expired.
+    fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken>;
     /// The current time, against which token expiry is checked.
     fn now(&self) -> ClusterAndWallTime;
     /// The cluster's feature level.
@@ -210,7 +214,12 @@ impl Authenticator {
                 self.login_by_password(&user, Secret::new(password.as_str().to_owned()), source)
                     .await
             }
-            RequestCredentials::Bearer(token) => self.login_by_token(&token, None, source).await,
+            RequestCredentials::Bearer(token) => {
+                match tiebeam_core::api_tokens::split_token(&token) {
+                    Some((id, secret)) => self.login_by_api_token(id, secret, source).await,
+                    None => self.login_by_token(&token, None, source).await,
+                }
+            }
             RequestCredentials::Session { token, key } => {
                 self.login_by_token(&token, Some(&key), source).await
             }
@@ -308,6 +317,15 @@ impl Authenticator {
         began: Instant,
     ) -> LoginDenied {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, None);
+        self.delay_rejection(user, network, began).await
+    }
+
+    async fn delay_rejection(
+        &self,
+        user: &str,
+        network: &SourceNetwork,
+        began: Instant,
+    ) -> LoginDenied {
         let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         LoginDenied::Credentials
@@ -475,44 +493,6 @@ impl Authenticator {
         token: &Secret<String>,
     ) -> Result<BearerTokenClaims, BearerTokenError> {
         bearer_token::decode_token(&self.keys, token.expose())
-    }
-
-    /// Audits a denied call. `object` is the method, job or path.
-    pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
-        self.record_audit_event(AccessAuditEventKind::Denied, user, source, Some(object));
-    }
-
-    /// Audits a login that failed outside [`Authenticator::login`], with a wrong one-time secret.
-    pub fn audit_failed_login(&self, user: &str, source: &str) {
-        self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, None);
-    }
-
-    /// Audits a login with a one-time code for the web console. `user` is `None` if the code was
-    /// wrong.
-    pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
-        let kind = if user.is_some() {
-            AccessAuditEventKind::Login
-        } else {
-            AccessAuditEventKind::LoginFailed
-        };
-        self.record_audit_event(kind, user.unwrap_or_default(), source, Some("code"));
-        self.wait_for_audit_sync().await;
-    }
-
-    /// Audits a join attempt with a wrong token, and delays it like a wrong password.
-    pub async fn reject_join(&self, source: &str) {
-        self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
-        let delay = lock(&self.throttle).record_failure(
-            "",
-            &SourceNetwork::from_source(source),
-            self.now_ms(),
-        );
-        tokio::time::sleep(delay).await;
-    }
-
-    /// Audits an auditor's read of the record of another user's job.
-    pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
-        self.record_audit_event(AccessAuditEventKind::AuditorRead, user, source, Some(job));
     }
 
     /// Moves the audit records whose aggregation period has ended to the observation spool, the

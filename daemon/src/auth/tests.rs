@@ -50,6 +50,10 @@ impl UserAccountLookup for FakeUserStore {
         lock(&self.revoked).iter().any(|revoked| revoked == id)
     }
 
+    fn api_token(&self, _: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
+        None
+    }
+
     fn feature_level(&self) -> u32 {
         tiebeam_core::feature_level::SUPPORTED
     }

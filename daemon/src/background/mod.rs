@@ -11,6 +11,7 @@ pub mod file_replication;
 pub mod health;
 pub mod history_retention;
 mod leadership_events;
+pub mod managed_file_drift;
 mod manual_edit_diff;
 pub mod membership;
 pub mod notification_feeds;

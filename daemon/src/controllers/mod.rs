@@ -9,6 +9,7 @@ mod deferred_jobs;
 mod device_return;
 mod firmware_snapshot_expiry;
 mod root_job_runner;
+mod template_rollout;
 mod unconfirmed_revert;
 
 use crate::engine::Engine;
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
+use tiebeam_jobs::templates::due_rollouts::{AutomaticTemplates, DueRollout};
 use tiebeam_proto::time::Time;
 use tokio_util::task::AbortOnDropHandle;
 use unconfirmed_revert::OverdueChange;
@@ -32,6 +34,7 @@ enum AutoStartedJob {
     Return(DeviceReservedByJob),
     Expiry(FirmwareSnapshotExpiry),
     Revert(OverdueChange),
+    Rollout(DueRollout),
 }
 
 impl AutoStartedJob {
@@ -48,7 +51,7 @@ impl AutoStartedJob {
         match self {
             AutoStartedJob::Return(device) => device.is_due_for_return(state),
             AutoStartedJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
-            AutoStartedJob::Revert(_) => true,
+            AutoStartedJob::Revert(_) | AutoStartedJob::Rollout(_) => true,
         }
     }
 
@@ -57,6 +60,7 @@ impl AutoStartedJob {
             AutoStartedJob::Return(device) => device.to_return_job(),
             AutoStartedJob::Expiry(snapshot) => snapshot.to_delete_job(),
             AutoStartedJob::Revert(change) => change.to_revert_job(),
+            AutoStartedJob::Rollout(rollout) => template_rollout::to_apply_job(rollout),
         }
     }
 }
@@ -67,6 +71,7 @@ pub async fn run_controllers(engine: Arc<Engine>) {
     let mut last_revisions = [None; 2];
     let mut tasks: BTreeMap<AutoStartedJob, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut cron = CronController::default();
+    let mut templates = AutomaticTemplates::default();
     let pause = |cron: &CronController| {
         let until_due = cron.time_until_due(engine.proposer.wall_now());
         until_due.map_or(POLL_INTERVAL, |until_due| until_due.min(POLL_INTERVAL))
@@ -86,14 +91,19 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             last_revisions = revisions;
             due_jobs = AutoStartedJob::all_from_state(&state);
         }
-        let overdue = unconfirmed_revert::overdue_changes(&state, engine.now_for_expiry());
-        let reverts = BTreeSet::from_iter(overdue.map(AutoStartedJob::Revert));
+        templates.refresh(&state);
+        let overdue =
+            unconfirmed_revert::overdue_changes(&state, engine.now_for_expiry(), &templates);
+        let rollouts = template_rollout::due_rollouts(&engine, &state, &templates).into_iter();
+        let urgent =
+            overdue.map(AutoStartedJob::Revert).chain(rollouts.map(AutoStartedJob::Rollout));
+        let urgent = BTreeSet::from_iter(urgent);
         // Drop the tasks that are no longer needed or have ended. A task ends only if it panics,
         // and the loop below then starts it again.
         tasks.retain(|due_job, task| {
-            (due_jobs.contains(due_job) || reverts.contains(due_job)) && !task.is_finished()
+            (due_jobs.contains(due_job) || urgent.contains(due_job)) && !task.is_finished()
         });
-        for due_job in due_jobs.iter().chain(&reverts).filter(|due_job| due_job.is_due(&state, now))
+        for due_job in due_jobs.iter().chain(&urgent).filter(|due_job| due_job.is_due(&state, now))
         {
             tasks.entry(due_job.clone()).or_insert_with(|| {
                 let task =

@@ -8,6 +8,7 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tiebeam_core::ConfigPath;
 use tiebeam_core::apply_effects::{ClusterEventBody, Event};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -32,6 +33,8 @@ pub struct SubscriptionFilter {
     /// Whether child jobs are reported. If so, each event of a child job names the parent job, and
     /// selecting a job in the filter also selects its children.
     pub parts: bool,
+    /// Selects only the revisions that changed something at this path, whoever made them.
+    pub path: Option<ConfigPath>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -54,6 +57,7 @@ impl SubscriptionFilter {
             kinds: BTreeSet::new(),
             since: None,
             parts: false,
+            path: None,
         };
         let wrong = |field: &str, must: &str| {
             let text = format!("`{field}` must be {must}");
@@ -78,6 +82,11 @@ impl SubscriptionFilter {
                 "parts" => {
                     filter.parts = value.as_bool().ok_or_else(|| wrong("parts", "a boolean"))?
                 }
+                "path" => {
+                    let path = value.as_str().and_then(|text| ConfigPath::parse(text).ok());
+                    filter.path =
+                        Some(path.ok_or_else(|| wrong("path", "a path such as app/web"))?);
+                }
                 "since" if value.is_null() => {}
                 "since" => {
                     let cursor = value.as_str().and_then(parse_cursor);
@@ -87,7 +96,10 @@ impl SubscriptionFilter {
                 other => {
                     let shown: String =
                         other.chars().filter(|c| !c.is_control()).take(64).collect();
-                    return Err(wrong(&shown, "left out: keys are jobs, kinds, parts and since"));
+                    return Err(wrong(
+                        &shown,
+                        "left out: keys are jobs, kinds, parts, path and since",
+                    ));
                 }
             }
         }

@@ -1,12 +1,17 @@
 //! Checks logins against the newest State, to find those that were revoked or have expired.
 
 use super::Engine;
+use super::hourly_quota::PerUserHourlyQuota;
 use super::propose_to_master::propose_via_master;
 use crate::auth;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use tiebeam_core::api_tokens::ApiTokenUse;
 use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
 use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
+
+/// The API tokens whose use this node has reported in this hour.
+static REPORTED_USES: LazyLock<PerUserHourlyQuota> = LazyLock::new(PerUserHourlyQuota::default);
 
 /// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
 /// is no such user.
@@ -29,6 +34,19 @@ pub async fn store_rehashed_password(engine: &Engine, login: &auth::Authenticate
         PasswordRehashProposal { user: login.caller.user.clone(), old, new: new.expose().clone() };
     // If the proposal fails, the next login tries again.
     let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
+}
+
+/// Notes the use of an API token in State, once an hour at most. The call does not wait for that.
+pub fn note_api_token_use(engine: &Arc<Engine>, caller: &AuthenticatedCaller) {
+    let AuthMethod::ApiToken { id, .. } = &caller.via else { return };
+    let state = engine.applied.state();
+    let token = state.api_tokens.get(id.as_str());
+    let is_new = token.is_some_and(|token| token.is_new_use(engine.proposer.wall_now()));
+    if is_new && REPORTED_USES.try_consume(id, 1, 1) {
+        let engine = engine.clone();
+        let used = Body::TokenUsed(ApiTokenUse { id: id.clone() });
+        tokio::spawn(async move { propose_via_master(&engine, used).await });
+    }
 }
 
 /// The hash that a login was verified against, or `None` if the user's credential has changed
@@ -59,11 +77,12 @@ fn login_status_at(
 ) -> WebSocketLoginValidity {
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),
+        AuthMethod::ApiToken { id, .. } => !state.api_tokens.contains_key(id.as_str()),
         AuthMethod::Certificate { .. } => !accepts_client_certs(state),
         AuthMethod::Basic | AuthMethod::Unix { .. } => false,
     };
     let same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
-    if revoked || !same || !state.is_user_enabled(&caller.user) {
+    if revoked || !(same || caller.has_api_token()) || !state.is_user_enabled(&caller.user) {
         return WebSocketLoginValidity::Revoked;
     }
     if caller.expires_us.is_some_and(|end_us| end_us <= clock_us) {

@@ -6,6 +6,7 @@
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
 pub mod cluster_yaml_revision;
+pub mod config_read_right;
 pub mod config_secrets;
 pub mod database_statuses;
 pub mod event_subscriptions;

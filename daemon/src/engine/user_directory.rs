@@ -79,6 +79,10 @@ impl UserAccountLookup for AppliedUserDirectory {
         crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
     }
 
+    fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
+        self.applied.state().api_tokens.get(id).cloned()
+    }
+
     fn now(&self) -> ClusterAndWallTime {
         self.cluster.now_for_expiry()
     }

@@ -17,6 +17,7 @@ use rustls::{
 };
 use serde::Serialize;
 use std::{net::IpAddr, time::Duration};
+pub use tiebeam_core::config_validation::is_user_name;
 use tiebeam_proto::time::Time;
 use x509_parser::{extensions::GeneralName, prelude::X509Certificate, x509::X509Version};
 
@@ -138,14 +139,6 @@ pub fn node_uri(cluster_id: &str, node_id: u32, incarnation: u32) -> String {
 /// The URI that names a user in a certificate.
 pub fn user_uri(cluster_id: &str, user: &str) -> String {
     format!("{SCHEME}{cluster_id}/user/{user}")
-}
-
-/// Whether a string is a valid user or group name.
-pub fn is_user_name(name: &str) -> bool {
-    let mut bytes = name.bytes();
-    bytes.next().is_some_and(|b| matches!(b, b'a'..=b'z' | b'_'))
-        && name.len() <= 32
-        && bytes.all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
 }
 
 impl CertSummary {

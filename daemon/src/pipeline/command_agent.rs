@@ -6,7 +6,7 @@ use crate::background::output_replication::replicate;
 use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::pipeline::plugin_command::{self, PluginStartError};
+use crate::pipeline::plugin_command::{self, CommandPrepareError};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
@@ -218,17 +218,19 @@ async fn start_command(
         return CommandAgentActionResult::Sealed;
     };
     let plugin = request.plugin.take();
+    let template = request.template.take();
     let mut start = build_command_start(engine, tracker.job_id(), command, request).await;
-    if let Some(plugin) = plugin {
-        match plugin_command::prepare(engine, *plugin, &mut start).await {
-            Ok(()) => {}
-            Err(PluginStartError::Refused(why)) => {
-                return CommandAgentActionResult::StartRefused(why);
-            }
-            Err(PluginStartError::Failed(why)) => {
-                return CommandAgentActionResult::StartFailed(why);
-            }
+    let prepared = match (plugin, template) {
+        (Some(plugin), _) => plugin_command::prepare(engine, *plugin, &mut start).await,
+        (_, Some(template)) => super::template_command::prepare(engine, &template, &mut start),
+        (None, None) => Ok(()),
+    };
+    match prepared {
+        Ok(()) => {}
+        Err(CommandPrepareError::Refused(why)) => {
+            return CommandAgentActionResult::StartRefused(why);
         }
+        Err(CommandPrepareError::Failed(why)) => return CommandAgentActionResult::StartFailed(why),
     }
     if command.terms.expires
         && let Err(why) = super::device_request_deadline::apply_master_deadline(

@@ -39,6 +39,7 @@ use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
 use tiebeam_proto::plugin::ProgramResult;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::rollout::RolloutStep;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
@@ -162,7 +163,8 @@ impl World for JobWorld {
         let engine = self.engine.clone();
         // A plug-in may preview its own act, because the node lets such a run write nowhere.
         let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
-        let live = self.facts.live.clone().filter(|_| is_confined);
+        let is_diff = request.template.as_ref().is_some_and(|it| it.step == RolloutStep::Diff);
+        let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
         let live = live.map_or_else(|| self.require_live_non_dry_run_job(), Ok);
         Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
     }

@@ -26,4 +26,5 @@ pub mod scheduled_run;
 pub mod scheduler;
 mod secrets_access;
 pub mod submit;
+mod template_command;
 mod wait_for_job_stop_or_key;

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 const DEFAULT_USER: &str = "nobody";
 
-pub enum PluginStartError {
+pub enum CommandPrepareError {
     /// The node's settings or its kernel forbid the run.
     Refused(String),
     Failed(String),
@@ -96,17 +96,17 @@ pub(super) async fn prepare(
     engine: &Engine,
     command: PluginCommand,
     start: &mut CommandStartRequest,
-) -> Result<(), PluginStartError> {
+) -> Result<(), CommandPrepareError> {
     let failed = |what: &str, why: &dyn std::fmt::Display| {
-        PluginStartError::Failed(format!("{what}: {why}"))
+        CommandPrepareError::Failed(format!("{what}: {why}"))
     };
     let spec = &mut start.spec;
-    spec.user = Some(plugin_user(engine, &command.plugin).map_err(PluginStartError::Refused)?);
+    spec.user = Some(plugin_user(engine, &command.plugin).map_err(CommandPrepareError::Refused)?);
     let files_folder = engine.settings.load().files.folder.clone().unwrap_or_default();
     let folder = PluginFolder::open(&files_folder).map_err(|why| failed("files.folder", &why))?;
     let data = engine.data.canonicalize().map_err(|why| failed("the data directory", &why))?;
     let writes = writable_folders(&command.writes, [&data, folder.path()]);
-    let writes = writes.map_err(PluginStartError::Refused)?;
+    let writes = writes.map_err(CommandPrepareError::Refused)?;
     let digest = command.archive.sha256.to_string();
     let unpacked = folder.unpacked_path(&digest);
     if !unpacked.is_dir() {

@@ -10,6 +10,7 @@ use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{State, live_job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
+use tiebeamd_front::service_trait::RpcCallContext;
 
 /// The record of a job and whether it ended.
 type ScannedHistoryRecord = Option<(Arc<JobRecord>, bool)>;
@@ -46,19 +47,17 @@ fn filter_for_viewer(
     }
 }
 
-/// Builds the job result that is returned to `user`, including the job's one-time secrets if `user`
-/// owns the job.
+/// Builds the result of an ended job. The job's owner gets its one-time secrets, unless the call
+/// came with an API token.
 pub fn job_result_for_user(
     engine: &Engine,
-    user: &str,
+    call: &RpcCallContext,
     record: &JobRecord,
-    ended: bool,
 ) -> ResultObject {
-    if !ended {
-        return ResultObject::unfinished(&record.job);
-    }
     let mut result = live_job::result_object(record);
-    fill_in_secrets(engine, user, record, &mut result);
+    if let Some(caller) = call.caller.as_ref().filter(|caller| !caller.has_api_token()) {
+        fill_in_secrets(engine, &caller.user, record, &mut result);
+    }
     result
 }
 

@@ -88,8 +88,15 @@ pub async fn start_job(
     job: &'static Job,
     kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
-    start_admitted_job(engine, admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?)
-        .await
+    let submitter = Submitter::from_call(call)?;
+    let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
+    let name = job.declaration.name;
+    if call.has_api_token() && tiebeam_jobs::changes_credentials(name, &admitted.call.params) {
+        engine.auth.audit_denial(&submitter.user, &submitter.source, name);
+        let text = "an API token cannot create tokens or set passwords";
+        return Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"));
+    }
+    start_admitted_job(engine, admitted).await
 }
 
 /// Starts a child job (see [`tiebeam_jobs::environment_traits::ChildJobRequest`]) as the parent

@@ -8,7 +8,7 @@ use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
     clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
-    notification_feeds, observation_sender, output_replication,
+    managed_file_drift, notification_feeds, observation_sender, output_replication,
 };
 use crate::controllers::{self, database_failover};
 use crate::engine::Engine;
@@ -62,6 +62,7 @@ pub fn spawn_background_loops(
         ("image-repair", images::run_image_replication(engine.clone()).boxed()),
         ("bucket-sync", bucket_sync::run_bucket_sync(engine.clone()).boxed()),
         ("bucket-scan", bucket_scan::run_bucket_scan(engine.clone()).boxed()),
+        ("drift-scan", managed_file_drift::run_drift_scan(engine.clone()).boxed()),
         ("file-sweep", sweep::run_file_sweep(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
         (

@@ -466,6 +466,8 @@ impl DevCluster {
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.node_urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
+        let etc = settings_sections::managed_files_folder(&self.folder.path);
+        println!("  export {ETC_VARIABLE}={}", etc.display());
         if let Some(chat) = self.mock_chat_url() {
             println!("  export {}={chat}", demo::CHAT_VARIABLE);
         }
@@ -498,6 +500,7 @@ impl DevCluster {
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
             .envs(self.mock_chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
             .envs(self.database.iter().map(|(_, uri)| (database::URI_VARIABLE, uri)))
+            .env(ETC_VARIABLE, settings_sections::managed_files_folder(&self.folder.path))
             .env("TIEBEAM_DEV", json_file);
         // A stop signal to this process sends SIGTERM to the user's command, whose exit status is
         // still reported.
@@ -508,6 +511,9 @@ impl DevCluster {
         Ok(ExitCode::from(code))
     }
 }
+
+/// The variable with the folder in which templates may write.
+const ETC_VARIABLE: &str = "TIEBEAM_ETC";
 
 /// Interval for polling the state of a child process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

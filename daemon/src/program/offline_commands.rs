@@ -225,6 +225,9 @@ fn run_restore(args: RestoreArguments) -> Result<(), Error> {
         "{} records, the chain is unbroken; ids and revisions go on at {}; job {}.{} says it",
         state.chain.index, state.revision, options.node_id, state.last_job
     );
+    if let count @ 1.. = state.api_tokens.len() {
+        println!("API tokens: {count}. One that was revoked since the backup works again");
+    }
     let store = tiebeamd_store::file_store::FileStore::new(&options.data);
     let lacking =
         state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());

@@ -157,18 +157,18 @@ impl DaemonStartupBuilder {
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
+        let metrics = Arc::new(Metrics::default());
         let raft = members.queue.0.clone();
         let stamp = Arc::new(ClusterTimeElapsedCounter::default());
         let parts = RaftReplicaDependencies {
             applied: applied.clone(),
             history: history.handle.clone(),
-            metrics: Arc::new(Metrics::default()),
+            metrics: metrics.clone(),
             stamp: stamp.clone(),
             outbox: Arc::new(ClusterRaftSender(members.cluster.clone())),
             queue: members.queue,
             role: members.role,
         };
-        let metrics = parts.metrics.clone();
         let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());

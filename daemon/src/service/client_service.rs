@@ -45,6 +45,7 @@ pub(super) async fn log_in(
     match engine.auth.login(credentials, &format_request_source(source)).await {
         Ok(login) => {
             store_rehashed_password(&engine, &login).await;
+            login_validity::note_api_token_use(&engine, &login.caller);
             Ok(Arc::new(login.caller))
         }
         Err(auth::LoginDenied::Busy) => Err(LoginError::NoMaster),

@@ -60,6 +60,9 @@ pub async fn open_session(
         }
         WebConsoleLoginCredential::Code(code) => log_in_by_code(&engine, &code, source).await?,
     };
+    if caller.has_api_token() {
+        return Err(LoginError::Wrong);
+    }
     let state = engine.applied.state();
     let now = engine.now_for_expiry();
     let now_us = now.clock_us;

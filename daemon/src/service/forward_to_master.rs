@@ -73,6 +73,7 @@ impl ForwardedCaller {
         let detail = match &caller.via {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id } => token_id.clone(),
+            AuthMethod::ApiToken { id, name } => format!("{id} {name}"),
             AuthMethod::Certificate { subject } => subject.clone(),
             AuthMethod::Unix { uid, .. } => uid.to_string(),
         };
@@ -90,6 +91,10 @@ impl ForwardedCaller {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
             "bearer" => AuthMethod::Bearer { token_id: self.detail },
+            "api_token" => {
+                let (id, name) = self.detail.split_once(' ')?;
+                AuthMethod::ApiToken { id: id.to_owned(), name: name.to_owned() }
+            }
             "certificate" => AuthMethod::Certificate { subject: self.detail },
             "unix" => AuthMethod::Unix { uid: self.detail.parse().ok()?, pid: 0 },
             _ => return None,

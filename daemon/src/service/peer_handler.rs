@@ -267,7 +267,7 @@ fn recheck_login(engine: &Engine, caller: &AuthenticatedCaller) -> Result<(), Rp
 /// events and logins, password rehashes and status.
 async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     let body = match Proposal::decode(body).map(|proposal| proposal.body) {
-        Ok(body @ (Body::Audit(_) | Body::Rehash(_))) => body,
+        Ok(body @ (Body::Audit(_) | Body::Rehash(_) | Body::TokenUsed(_))) => body,
         Ok(Body::CommandEnded(ended)) if ended.record.node == from.node => {
             Body::CommandEnded(ended)
         }

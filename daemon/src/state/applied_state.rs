@@ -71,6 +71,7 @@ fn has_same_watched_cluster_state(one: &State, other: &State) -> bool {
     one.members.ptr_eq(&other.members)
         && one.supported.ptr_eq(&other.supported)
         && one.revoked.ptr_eq(&other.revoked)
+        && one.api_tokens.ptr_eq(&other.api_tokens)
         && one.credentials.ptr_eq(&other.credentials)
         && one.feature_level == other.feature_level
         && one.shared_key == other.shared_key
@@ -341,6 +342,7 @@ mod tests {
 
     fn event(index: u64, number: u32) -> Event {
         let what = ClusterEventBody::Config {
+            scope: "".into(),
             revision: index,
             job: Arc::from("11.1"),
             user: Arc::from("admin"),

@@ -26,7 +26,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 15] = [
+const SHARED_BY_JOBS: [&str; 16] = [
     "app_section_writes",
     "backup_stores",
     "data_volumes",
@@ -37,6 +37,7 @@ const SHARED_BY_JOBS: [&str; 15] = [
     "job_definition",
     "node_batches",
     "node_selector",
+    "path_permits",
     "plan_lookup",
     "plugin_declarations",
     "plugin_run",

@@ -112,7 +112,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 154] = [
+const JOBS: [(&str, JobAccess); 161] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -257,6 +257,13 @@ const JOBS: [(&str, JobAccess); 154] = [
     ("st_volume_increase_redundancy", JobAccess::OrGroups(&["exastoradm"])),
     ("st_volume_info", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
     ("st_volume_list", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
+    ("template_apply", JobAccess::Administrators),
+    ("template_list", JobAccess::Administrators),
+    ("template_remove", JobAccess::Administrators),
+    ("template_set", JobAccess::Administrators),
+    ("token_create", JobAccess::OrSelf("username")),
+    ("token_list", JobAccess::Everybody),
+    ("token_revoke", JobAccess::OrSelf("username")),
     ("user_create", JobAccess::Administrators),
     ("user_delete", JobAccess::Administrators),
     ("user_info", JobAccess::OrSelf("username")),

@@ -53,6 +53,21 @@ def test_every_job_has_a_case(site):
 # Nodes
 
 
+@covers("template_apply")
+def test_templates(make_cluster, tmp_path):
+    cluster = make_cluster(settings={"files.allow": tmp_path})
+    examples = Examples(cluster, coverage, lambda: sorted(tmp_path.iterdir()))
+
+    def set_text(text):
+        files = {str(tmp_path / "motd"): {"text": text}}
+        cluster.output("template_set", name="motd", files=files, auto=False)
+
+    set_text("one")
+    with examples.stale("template_apply"):
+        set_text("two")
+    examples.act("template_apply", nodes=examples.command_nodes, uses=["templates/motd"])
+
+
 @covers("command_run", *SERVICE_JOBS, "debug_collect", "node_restart", "master_change")
 @covers("node_add", "node_demote", "node_promote", "node_remove")
 def test_nodes(make_cluster, tmp_path):

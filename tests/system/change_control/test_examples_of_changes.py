@@ -94,6 +94,15 @@ def test_plugins(examples, cluster):
     examples.run("plugin_remove")
 
 
+@covers("template_set", "template_remove", "token_create", "token_revoke")
+def test_templates_and_tokens(examples, cluster):
+    examples.override("template_set", auto=False)
+    change_each(examples, "template_set template_remove")
+    examples.override("token_create", "token_revoke", username="admin")
+    examples.observe = lambda: cluster.output("token_list")
+    change_each(examples, "token_create token_revoke")
+
+
 @covers("schedule_add", "schedule_pause", "schedule_resume", "schedule_remove")
 def test_schedules(examples):
     change_each(examples, "schedule_add schedule_pause schedule_resume schedule_remove")

@@ -116,7 +116,7 @@ def test_a_start_with_100_000_files(make_cluster):
         # Recorded changes push the node to a new snapshot, so that the start replays few entries.
         snapshots = sorted(os.listdir(node.data / "snapshots"))
         while sorted(os.listdir(node.data / "snapshots")) == snapshots:
-            cluster.client.config_set("app/filler", os.urandom(100_000).hex())
+            cluster.client.config_set("app/filler", os.urandom(30_000).hex())
         starts = []
         for _ in range(3):
             node.stop()

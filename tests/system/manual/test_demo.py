@@ -16,10 +16,12 @@ from lab.demo import JOB_ID, open_demo, steps
 DOCS = Path(__file__).parents[3] / "daemon/docs"
 PAGES = ["tutorial", "configuration", "command-line", "devices", "acts", "firmware", "feeds"]
 PAGES += ["change-control", "databases", "running-databases", "files", "adding-a-job"]
+PAGES += ["services"]
 
 
 # These commands only read, and may show a busy machine's delays for a moment.
 REPEATABLE = ("curl", "tiebeam status", "tiebeam devices", "tiebeam history", "tiebeam what-")
+REPEATABLE += ("cat $TIEBEAM_ETC",)
 
 
 def shape(output):

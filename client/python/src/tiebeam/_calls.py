@@ -140,6 +140,11 @@ class Calls:
         result = JobResult.from_wire(answer)
         if not result.finished:
             result = yield from self._await_result(result, end, key)
+            if result.finished and job == "config_get" and params and params.get("reveal"):
+                # Only the answer of `job_exec` has the secrets.
+                again = {**options, "request_id": key}
+                answer, _ = yield from self._submit("job_exec", job, params, again, wait_s)
+                result = JobResult.from_wire(answer)
         return result.check() if check else result
 
     def start(
@@ -311,17 +316,37 @@ class Calls:
         revision: int | None = None,
         default: Any = _NO_DEFAULT,
         volatile: bool = False,
+        reveal: bool = False,
     ) -> Steps[Any]:
         """The configuration, or the part of it at `path` (`users/alice`), at any kept revision.
 
         If the path does not exist, this returns `default`, or raises `Failed` without one. A
-        `volatile` read leaves no record.
+        `volatile` read leaves no record. With `reveal`, the secrets below `app` come in clear.
         """
-        params = _without_none(path=path, revision=revision)
+        params = _without_none(path=path, revision=revision, reveal=reveal or None)
         result = yield from self.exec("config_get", params, check=False, volatile=volatile)
         if default is not _NO_DEFAULT and result.description.startswith(_MISSING_PATH):
             return default
         return result.check().output
+
+    def config_watch(self, path: str, known: Any, *, timeout: float | None = None) -> Steps[Any]:
+        """Waits until the value at `path` differs from `known`, and returns it.
+
+        An absent value is `None`, and a secret is its commitment. After `timeout` seconds this
+        returns the unchanged value.
+        """
+        end = None if timeout is None else self.protocol.now() + timeout
+        event_filter = {"path": path}
+        wait_s = 0
+        while True:
+            # The cursor is taken before the read, so that no change falls between them.
+            call = Call("events", [event_filter, wait_s], Resend.FREELY, wait_s=wait_s)
+            events = yield from self.protocol.run(call)
+            event_filter = {"path": path, "since": events[-1]["cursor"]}
+            value = yield from self.config_get(path, default=None, volatile=True)
+            if value != known or (end is not None and self.protocol.now() >= end):
+                return value
+            wait_s = max(1, self._poll_wait_s(end))
 
     def config_set(
         self,

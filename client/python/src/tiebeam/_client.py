@@ -12,6 +12,7 @@ import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping
+from pathlib import Path
 from types import TracebackType
 from typing import Any, ClassVar, TypeVar
 
@@ -116,8 +117,8 @@ class _BaseClient:
         """A client for the cluster that the `TIEBEAM_*` variables name.
 
         Reads `TIEBEAM_URL` (comma-separated), `TIEBEAM_CA`, `TIEBEAM_USER`,
-        `TIEBEAM_PASSWORD_FILE`, and `TIEBEAM_DEV`, the `dev.json` of a development cluster.
-        Explicit arguments override the variables.
+        `TIEBEAM_PASSWORD_FILE` or else `TIEBEAM_TOKEN_FILE`, and `TIEBEAM_DEV`, the `dev.json` of a
+        development cluster. Explicit arguments override the variables.
         """
         variables = dict(os.environ if environ is None else environ)
         if "urls" in arguments:
@@ -128,6 +129,8 @@ class _BaseClient:
         found = arguments_from_environment(variables)
         if arguments.keys() & {"password", "password_file", "token"}:
             found.pop("password_file", None)
+        elif "password_file" not in found and (token_file := variables.get("TIEBEAM_TOKEN_FILE")):
+            found["token"] = Path(token_file).read_text(encoding="utf-8").strip()
         return cls(**{**found, **arguments})
 
     def __repr__(self) -> str:
@@ -153,6 +156,7 @@ class _BaseClient:
     state = operation(Calls.state)
     user_init = operation(Calls.user_init)
     config_get = operation(Calls.config_get)
+    config_watch = operation(Calls.config_watch)
     config_set = operation(Calls.config_set)
     config_merge = operation(Calls.config_merge)
     config_delete = operation(Calls.config_delete)

@@ -17,7 +17,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// Commands that take inline YAML.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
-const COMMANDS_WITH_JOBS: [&str; 2] = ["bucket", "plugin"];
+const COMMANDS_WITH_JOBS: [&str; 3] = ["bucket", "plugin", "template"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 

@@ -26,6 +26,7 @@ pub mod show;
 pub mod start;
 pub mod status;
 pub mod subcommand_trait;
+pub mod template;
 pub mod verify;
 pub mod wait;
 pub mod what_happened;
@@ -57,7 +58,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 30] = [
+pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
@@ -79,6 +80,7 @@ pub static COMMANDS: [SubcommandEntry; 30] = [
     subcommand_entry::<databases::DatabasesCommand>(),
     subcommand_entry::<bucket::BucketCommand>(),
     subcommand_entry::<plugin::PluginCommand>(),
+    subcommand_entry::<template::TemplateCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<console::OpenConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),

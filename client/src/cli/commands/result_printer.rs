@@ -129,6 +129,7 @@ fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {
     let lists = [
         ("command", &plan["commands"]),
         ("lock", &plan["locks"]),
+        ("template", &plan["templates"]),
         ("node", &targets["nodes"]),
         ("device", &targets["devices"]),
         ("uses", &used_paths.cloned().collect()),

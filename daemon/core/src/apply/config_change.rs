@@ -1,6 +1,7 @@
 //! Applies the configuration change that a job has planned. The job's reads are checked for
 //! staleness, and its writes become the next config revision.
 
+use crate::api_tokens::{ApiToken, ApiTokens};
 use crate::bucket_files::{self, FileChange};
 use crate::clock_and_edit_notices::SuspectClockOffsets;
 use crate::config_path::ConfigPath;
@@ -28,6 +29,7 @@ pub(crate) struct EvaluatedPlanWrites {
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, SuspectClockOffsets>,
     pub permits: DevicePermitTable,
+    pub api_tokens: ApiTokens,
     pub accounts: CreatedAndDeletedUsers,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
@@ -85,6 +87,7 @@ impl State {
             join_tokens: self.join_tokens.clone(),
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
+            api_tokens: self.api_tokens.clone(),
             accounts: CreatedAndDeletedUsers::default(),
             resolved: None,
             file_change: None,
@@ -148,13 +151,7 @@ impl State {
                 touched.insert(at);
             }
             PlannedStateWrite::Credential { user, hash, one_time } => {
-                let one_time_until =
-                    one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
-                let one_time = one_time
-                    .as_ref()
-                    .map(|(hash, lasts)| (hash.clone(), self.clock_us.saturating_add(*lasts)));
-                let credential =
-                    UserPasswordCredential { hash: hash.clone(), one_time, one_time_until };
+                let credential = self.new_credential(hash.clone(), one_time.clone());
                 pending.credentials.insert(Arc::from(user.as_str()), credential);
             }
             PlannedStateWrite::CredentialRemove { user } => {
@@ -187,10 +184,29 @@ impl State {
                 issued.map_err(|why| refused("", why))?;
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
+            PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
+            PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
             PlannedStateWrite::File { change } => self.evaluate_file_change(change, pending)?,
         }
         Ok(())
+    }
+
+    /// `one_time` is the hash of a one-time secret, and its lifetime.
+    fn new_credential(
+        &self,
+        hash: Option<String>,
+        one_time: Option<(String, u64)>,
+    ) -> UserPasswordCredential {
+        let one_time_until =
+            one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
+        let one_time = one_time.map(|(hash, lasts)| (hash, self.clock_us.saturating_add(lasts)));
+        UserPasswordCredential { hash, one_time, one_time_until }
+    }
+
+    fn add_api_token(&self, pending: &mut EvaluatedPlanWrites, id: &str, token: &ApiToken) {
+        let expires_us = token.expires_us.map(|lasts| self.clock_us.saturating_add(lasts));
+        pending.api_tokens.insert(Arc::from(id), ApiToken { expires_us, ..token.clone() });
     }
 
     fn evaluate_file_change(
@@ -234,6 +250,11 @@ impl State {
         self.join_tokens = pending.join_tokens.clone();
         self.clocks = pending.clocks.clone();
         self.permits = pending.permits.clone();
+        let has_new_tokens = self.api_tokens.len() < pending.api_tokens.len();
+        self.api_tokens = pending.api_tokens.clone();
+        if has_new_tokens {
+            self.prune_api_tokens();
+        }
         if !pending.makes_revision() {
             self.prune_permits();
             return None;
@@ -245,6 +266,10 @@ impl State {
             |section| pending.changes.iter().any(|change| change.path.starts_with(section));
         if touches("users") || touches("groups") {
             self.prune_permits();
+            self.prune_api_tokens();
+        }
+        if touches(crate::templates::SECTION) {
+            self.prune_rollouts();
         }
         if touches("devices") {
             self.prune_past_device_actions();
@@ -281,6 +306,8 @@ fn purge_deleted_accounts(before: &ConfigTree, pending: &mut EvaluatedPlanWrites
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();
         pending.join_tokens = tokens.filter(|(_, token)| *token.issuer != **user).collect();
+        let tokens = pending.api_tokens.clone().into_iter();
+        pending.api_tokens = tokens.filter(|(_, token)| *token.user != **user).collect();
         let permits = pending.permits.issued.clone().into_iter();
         pending.permits.issued =
             permits.filter(|(_, permit)| *permit.to != **user && *permit.by != **user).collect();

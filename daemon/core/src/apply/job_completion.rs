@@ -54,6 +54,7 @@ impl State {
         }
         self.release_or_retain_locks(&mut job, finish);
         self.record_past_device_action(&job, plan.outcome, finish.finished);
+        self.record_rollout(&job, plan.outcome, finish.finished);
         entry.wake_scheduler_and_agent();
         self.end_job(entry, job, &plan, pending, finish.finished)
     }

@@ -78,6 +78,7 @@ impl ApplyContext {
         self.effects.push(RaftApplyEffect::Revision(revision));
         self.emit_event(ClusterEventBody::Config {
             revision,
+            scope: crate::tree_diff::common_ancestor(&record.change).into(),
             job: record.job.clone(),
             user: record.user.clone(),
         });
@@ -163,6 +164,10 @@ impl State {
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
             Body::Database(step) => self.apply_database_step(entry, step),
+            Body::TokenUsed(used) => {
+                self.note_api_token_use(&used.id);
+                ApplyResult::Done
+            }
             Body::RewindSchedules(_) => {
                 self.rewind_schedules();
                 ApplyResult::Done

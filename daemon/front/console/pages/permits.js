@@ -36,7 +36,9 @@ const permitTable = (all, denial) =>
       { head: "To", cell: (row) => row.to },
       {
         head: "May",
-        cell: (row) => html`${row.may.join(", ")} <small>on</small> ${row.devices.join(", ")}`,
+        cell: (row) =>
+          html`${row.may.join(", ")} <small>on</small> ${(row.paths ?? row.devices).join(", ")}
+            ${row.reveal ? html`<small>with secrets</small>` : null}`,
       },
       { head: withZone("Until"), cell: (row) => time(row.until) ?? "no expiry", wide: true },
       { head: "Uses left", cell: (row) => row.uses ?? "any", wide: true },
@@ -47,7 +49,7 @@ const permitTable = (all, denial) =>
       },
     ],
     all,
-    "No permits. A permit lets a user run specific actions on specific devices.",
+    "No permits. A permit lets a user run specific jobs on specific devices or paths.",
   );
 
 /** @param {any[]} all @param {string} denial */

@@ -13,6 +13,7 @@ const SECTIONS = {
   jobs: "Jobs",
   schedules: "Schedules",
   config: "Configuration",
+  templates: "Templates",
   history: "History",
   permits: "Permits",
   start: "Start a job",

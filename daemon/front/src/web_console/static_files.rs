@@ -17,7 +17,7 @@ static FILES: &[(&str, &str)] = embedded! {
     "address.js" "api.js" "main.js" "news.js" "session.js"
     "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/devices.js" "pages/job.js"
     "pages/jobs.js" "pages/overview.js" "pages/permits.js" "pages/schedules.js" "pages/start.js"
-    "pages/timeline.js"
+    "pages/templates.js" "pages/timeline.js"
     "view/field.js" "view/frame.js" "view/job-list.js" "view/json.js" "view/output.js"
     "view/time.js" "view/unconfirmed.js" "view/value.js" "view/widgets.js"
 };

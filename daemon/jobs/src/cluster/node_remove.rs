@@ -100,6 +100,12 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         membership_checks::step_down_if_master(run, node).await?;
         membership_checks::warn_if_even_voters(run, voters);
     }
+    if !run.state().api_tokens.is_empty() {
+        run.warn(format!(
+            "the keys on node {node} can derive the API tokens of its time: replace those if you \
+             do not trust that machine"
+        ));
+    }
     run.remove_config(&State::node_path(node))?;
     run.change_member(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))

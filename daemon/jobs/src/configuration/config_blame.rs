@@ -1,5 +1,6 @@
 //! `config_blame`: names the job that wrote each value.
 
+use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -24,6 +25,9 @@ pub(crate) static JOB: Job = Job {
             "the path to show, such as app/web, or an empty string for everything",
         )],
         examples: &[r#"{"path": "app/web"}"#, r#"{"path": "users/alice"}"#],
+        scope: Some(|state, caller, params| {
+            covering_permits("config_blame", state, caller, params)
+        }),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_blame(run)),

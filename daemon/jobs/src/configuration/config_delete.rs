@@ -1,6 +1,7 @@
 //! `config_delete`: deletes a path below `app`.
 
 use crate::app_section_writes::{check_app_path, check_expected_revision, path_write_lock};
+use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -30,6 +31,9 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: path_write_lock,
         precheck: check_app_path,
+        scope: Some(|state, caller, params| {
+            covering_permits("config_delete", state, caller, params)
+        }),
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_delete(run)),

@@ -3,6 +3,7 @@
 use super::config_get::config_at_revision;
 use crate::app_section_writes::commitment_digest;
 use crate::error::check_param_range;
+use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -25,6 +26,7 @@ pub(crate) static JOB: Job = Job {
             check_param_range(params, "from", 1..=i64::MAX)?;
             check_param_range(params, "to", 1..=i64::MAX)
         },
+        scope: Some(|state, caller, params| covering_permits("config_diff", state, caller, params)),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_diff(run)),
@@ -34,7 +36,9 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     let revision = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let old = normalize_secrets(&config_at_revision(&run, revision("from"))?)?;
     let new = normalize_secrets(&config_at_revision(&run, revision("to"))?)?;
-    Ok(json!(tree_diff::diff_trees(&old, &new, &ConfigPath::root())))
+    let changes = tree_diff::diff_trees(&old, &new, &ConfigPath::root());
+    let Some(paths) = permitted_paths(&run, "config_diff") else { return Ok(json!(changes)) };
+    Ok(json!(Vec::from_iter(paths.iter().flat_map(|at| tree_diff::changes_within(&changes, at)))))
 }
 
 /// Replaces each secret in the tree with a leaf that holds only the secret's commitment (hash).

@@ -1,10 +1,12 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
 use crate::error::check_param_range;
+use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
+use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -26,13 +28,29 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Int,
                 "a revision that is still kept (default: the newest)",
             ),
+            Param::optional(
+                "reveal",
+                ParamType::Bool,
+                "return the secrets below `app` in clear; only job_exec does so (default: false)",
+            ),
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
-        precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
+        precheck: check_params,
+        scope: Some(|state, caller, params| covering_permits("config_get", state, caller, params)),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_get(run)),
 };
+
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    if params.get("reveal") == Some(&Value::Bool(true)) && params.contains_key("revision") {
+        return Err(RpcError::invalid(
+            "reveal",
+            "old revisions have no secrets; leave out `revision`",
+        ));
+    }
+    check_param_range(params, "revision", 1..=i64::MAX)
+}
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");

@@ -1,6 +1,7 @@
 //! `config_log`: lists revisions with author, time and reason.
 
 use crate::error::{check_param_range, invalid_param};
+use crate::path_permits::{covering_permits, permitted_paths};
 use crate::reader::{ConfigChangeQuery, HistoryReader, HistoryScanCoverage};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -48,6 +49,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
+        scope: Some(|state, caller, params| covering_permits("config_log", state, caller, params)),
         ..JobDeclaration::READ
     },
     run: |run| run.run_blocking_with_history(config_log),
@@ -100,9 +102,12 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         ConfigLogSinceBound::Revision(first) => query.first_revision = first,
         ConfigLogSinceBound::Time(first) => query.since = Some(first),
     }
+    let is_holder = permitted_paths(run, "config_log").is_some();
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
-        if let Ok(record) = serde_json::from_slice::<JobRecord>(found.canonical) {
+        let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();
+        let visible = |record| if is_holder { part_within(record, &path) } else { Some(record) };
+        if let Some(record) = record.and_then(visible) {
             let revision = record.result.result_revision.unwrap_or(0);
             if since.includes(revision, record.stages.finished) {
                 lines.push(revision_list_entry(revision, &record, run.bool_param("values", false)));
@@ -119,6 +124,16 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         initial_revision_entry(&run.state(), &path).filter(|(time, _)| since.includes(1, *time));
     lines.extend(first.filter(|_| lines.len() < limit && before != Some(0)).map(|(_, line)| line));
     Ok(json!(lines))
+}
+
+/// What the holder of a permit sees of a revision. A reason may tell of the other paths.
+fn part_within(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
+    let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
+    if *changes != *record.change {
+        record.reason = None;
+    }
+    record.change = changes.into();
+    (!record.change.is_empty()).then_some(record)
 }
 
 fn revision_list_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {

@@ -5,6 +5,7 @@ use crate::app_section_writes::{
     refuse_reserved_key,
 };
 use crate::error::invalid_param;
+use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -49,6 +50,9 @@ pub(crate) static JOB: Job = Job {
         locks: path_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_params,
+        scope: Some(|state, caller, params| {
+            covering_permits("config_merge", state, caller, params)
+        }),
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),

@@ -4,6 +4,7 @@ use crate::app_section_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_write_lock,
     refuse_reserved_key, write_value_sealing_secrets,
 };
+use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -40,6 +41,7 @@ pub(crate) static JOB: Job = Job {
         locks: path_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_app_path,
+        scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),

@@ -4,6 +4,7 @@ use super::config_get::plain_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::error::check_param_range;
+use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -36,6 +37,7 @@ pub(crate) static JOB: Job = Job {
         },
         precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
         since_level: feature_level::PER_NODE,
+        scope: Some(|state, caller, params| covering_permits("config_undo", state, caller, params)),
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_undo(run)),
@@ -50,15 +52,23 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(text));
     };
     let before = tree_diff::revert_changes(&after, &record.change, 0)?;
+    let paths = paths_to_revert(&record.change);
+    let permitted = permitted_paths(&run, "config_undo");
+    let is_outside =
+        |own: &Vec<ConfigPath>| !paths.iter().all(|at| own.iter().any(|it| it.covers(at)));
+    if permitted.as_ref().is_some_and(is_outside) {
+        let text = format!("revision {revision} changed paths that your permit does not cover");
+        return Err(JobError::Declined(text));
+    }
     let mut left_out = Vec::new();
-    for at in paths_to_revert(&record.change) {
+    for at in paths {
         let Some((_, jobs)) =
             config_sections::restorable_sections().find(|(name, _)| *name == at.section())
         else {
             left_out.push(format!("{at}: is not taken back"));
             continue;
         };
-        if let Some(why) = missing_rights_reason(&run, jobs) {
+        if let Some(why) = missing_rights_reason(&run, jobs).filter(|_| permitted.is_none()) {
             return Err(JobError::Declined(why));
         }
         if run.state().config.redacted_value(&at) != after.redacted_value(&at) {

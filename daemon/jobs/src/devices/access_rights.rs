@@ -22,6 +22,13 @@ pub(crate) struct CallerDevicePermits<'a> {
     sees_all: bool,
 }
 
+fn device_permits<'a>(
+    state: &'a State,
+    caller: CallingUserAndTime<'_>,
+) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+    state.valid_user_permits(caller.user, caller.now).filter(|(_, permit)| permit.paths.is_empty())
+}
+
 impl<'a> CallerDevicePermits<'a> {
     /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
@@ -40,7 +47,7 @@ impl<'a> CallerDevicePermits<'a> {
                 || Arc::new(selector.select_device_names(&permit.devices).unwrap_or_default());
             chosen.entry(&permit.devices).or_insert_with(choose).clone()
         };
-        let permits = state.valid_user_permits(caller.user, caller.now);
+        let permits = device_permits(state, caller);
         CallerDevicePermits {
             permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
             sees_all: caller.user == "root" || state.is_in_any_group(caller.user, VIEWER_GROUPS),
@@ -86,6 +93,6 @@ pub(crate) fn read_only_permit_scope(
     caller: CallingUserAndTime<'_>,
     _: &Params,
 ) -> JobPermitsAndDeviceAction {
-    let permits = state.valid_user_permits(caller.user, caller.now).map(|(id, _)| *id).collect();
+    let permits = device_permits(state, caller).map(|(id, _)| *id).collect();
     JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
 }

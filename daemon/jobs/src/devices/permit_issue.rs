@@ -1,4 +1,4 @@
-//! `permit_issue`: grants a user or group the right to run specific actions on specific devices.
+//! `permit_issue`: grants a user or group the right to run specific jobs on devices or paths.
 
 use super::action::action_params::DeviceActionKind;
 use super::permit_list::permit_to_json;
@@ -10,7 +10,7 @@ use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{State, feature_level};
+use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_devices::device_selector;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -26,14 +26,20 @@ pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "permit_issue",
         group: "devices",
-        summary: "Allow a user or group to run certain actions on certain devices",
-        description: "The holder logs in as usual and sees only these devices. The permit ends \
+        summary: "Allow a user or group to run certain jobs on certain devices or paths",
+        description: "The holder logs in and sees only these devices or paths. A permit ends \
             when its issuer loses the necessary rights. Returns `{permit, to, may, devices, \
-            by, until, uses}`.",
+            by, until, uses}`, and `paths` and `reveal` for a permit with paths.",
         params: &[
             Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
-            Param::mandatory("may", ParamType::Lines, ACTIONS_HELP),
-            DEVICES,
+            Param::mandatory("may", ParamType::Lines, MAY_HELP),
+            DEVICES.with_alternative_params(&["paths"]),
+            Param::optional("paths", ParamType::Lines, "paths below `app`, in place of `devices`"),
+            Param::optional(
+                "reveal",
+                ParamType::Bool,
+                "let config_get return the secrets at `paths` (default: false)",
+            ),
             Param::optional(
                 "ttl_s",
                 ParamType::Int,
@@ -47,6 +53,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
+            r#"{"to": "bob", "may": ["config_get", "config_set"], "paths": ["app/web"]}"#,
         ],
         locks: |_, _| vec![JobPathLock::write("permits")],
         precheck: |params| {
@@ -66,6 +73,36 @@ pub(crate) static JOB: Job = Job {
 const ACTIONS_HELP: &str =
     "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM], firmware_update";
 
+const MAY_HELP: &str = "for devices: device_status, device_reboot, device_power[/TO], \
+    device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, config_merge, \
+    config_delete, config_log, config_diff, config_blame, config_undo";
+
+/// Completes a permit for paths.
+fn with_paths(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+    if state.feature_level < feature_level::API_TOKENS {
+        return Err(RpcError::not_in_this_version("paths"));
+    }
+    if let Some(name) = ["devices", "uses"].into_iter().find(|name| params.contains_key(*name)) {
+        return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
+    }
+    let jobs = crate::path_permits::JOBS;
+    if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
+        return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
+    }
+    let reveal = shared_params::bool_param(params, "reveal");
+    if reveal && !permit.may.iter().any(|may| may == "config_get") {
+        return Err(RpcError::invalid("reveal", "it needs config_get in `may`"));
+    }
+    let parse = |text: &String| {
+        let path = ConfigPath::parse(text).ok().filter(|path| path.section() == "app")?;
+        Some(path.as_str().to_owned())
+    };
+    let given = shared_params::string_list_param(params, "paths");
+    let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
+    let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
+    Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
+}
+
 fn parse_permit(
     state: &State,
     caller: CallingUserAndTime<'_>,
@@ -80,11 +117,17 @@ fn parse_permit(
         devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
-        until: None,
         uses: number("uses"),
+        ..Permit::default()
     };
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
+    }
+    if params.contains_key("paths") {
+        return with_paths(state, params, permit);
+    }
+    if shared_params::bool_param(params, "reveal") {
+        return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
@@ -102,9 +145,15 @@ fn parse_permit(
     Ok(permit)
 }
 
-/// The memory that a permit's `devices` and `may` lists occupy in the replicated state, in bytes.
+/// The memory that a permit's lists occupy in the replicated state, in bytes.
 fn permit_memory_bytes(permit: &Permit) -> usize {
-    permit.devices.iter().chain(&permit.may).map(|text| size_of::<String>() + text.len()).sum()
+    permit
+        .devices
+        .iter()
+        .chain(&permit.may)
+        .chain(&permit.paths)
+        .map(|text| size_of::<String>() + text.len())
+        .sum()
 }
 
 async fn permit_issue(run: Run) -> Result<Value, JobError> {

@@ -24,12 +24,17 @@ pub(crate) static JOB: Job = Job {
 
 /// Formats a permit for a job's result.
 pub(super) fn permit_to_json(
-    (id, Permit { to, may, devices, by, until, uses, .. }): (&u64, &Permit),
+    (id, Permit { to, may, devices, paths, reveal, by, until, uses, .. }): (&u64, &Permit),
 ) -> Value {
-    json!({
+    let mut permit = json!({
         "permit": id, "to": to, "may": may, "devices": devices,
         "by": by, "until": until, "uses": uses,
-    })
+    });
+    if !paths.is_empty() {
+        permit["paths"] = json!(paths);
+        permit["reveal"] = json!(reveal);
+    }
+    permit
 }
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {

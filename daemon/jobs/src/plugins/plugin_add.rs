@@ -2,6 +2,7 @@
 
 use super::plugin_lookup::{self, schedules_of, users_by_node};
 use crate::app_section_writes::refuse_reserved_key;
+use crate::plugin_declarations::warn_of_template_writers;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -49,6 +50,9 @@ async fn warn_of_obstacles(run: &Run, manifest: &PluginManifest) {
         for group in job.groups.iter().filter(is_missing) {
             run.warn(format!("{name} allows the group {group}, which does not exist"));
         }
+    }
+    for (name, template) in tiebeam_core::templates::all_templates(&state.config) {
+        warn_of_template_writers(run, &manifest.name, manifest.jobs.iter(), (&name, &template));
     }
     let old = plugins::plugin_entry(&state.config, &manifest.name).map(|old| old.jobs);
     let is_dropped = |job: &str| {

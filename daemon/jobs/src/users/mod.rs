@@ -3,6 +3,7 @@
 //! Password hashes are not stored in the configuration. Each new password increments
 //! `users/<name>/credential`, which creates a config revision and invalidates the user's tokens.
 
+pub mod api_tokens;
 pub mod group_create;
 pub mod group_delete;
 pub mod group_info;

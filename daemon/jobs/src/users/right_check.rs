@@ -21,7 +21,11 @@ pub(crate) static JOB: Job = Job {
             another user.",
         params: &[
             Param::mandatory("job", ParamType::Name, "the job's name"),
-            Param::optional("username", ParamType::Name, "the user to check (default: the caller)"),
+            Param::optional(
+                "username",
+                ParamType::UserName,
+                "the user to check (default: the caller)",
+            ),
             // The parameters may contain a password.
             Param::optional("params", ParamType::Dict, "the job's parameters")
                 .with_secrecy(JobParamRedaction::Secret),

@@ -28,8 +28,8 @@ pub(crate) static JOB: Job = Job {
         params: &[
             Param::mandatory(
                 "username",
-                ParamType::Name,
-                "the user's name: up to 32 lowercase letters, digits, _ and -",
+                ParamType::UserName,
+                "the user's name: up to 32 lowercase letters, digits, _, -, . and @",
             ),
             Param::mandatory(
                 "userid",

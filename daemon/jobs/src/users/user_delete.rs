@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             are declined. The user root and the last administrator cannot be deleted. To \
             lock a user out but keep the entry, use `user_modify` with `login_enabled: \
             false`.",
-        params: &[Param::mandatory("username", ParamType::Name, "the name of the user")],
+        params: &[Param::mandatory("username", ParamType::UserName, "the name of the user")],
         examples: &[r#"{"username": "alice"}"#],
         locks: users::user_write_lock,
         ..JobDeclaration::MODIFY

@@ -14,7 +14,7 @@ pub(crate) static JOB: Job = Job {
             authorized_keys, has_password}`. All users may see their own entry by \
             `username`. Passwords are never shown.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "the name of the user")
+            Param::mandatory("username", ParamType::UserName, "the name of the user")
                 .with_alternative_params(&["userid"]),
             Param::optional("userid", ParamType::Int, "the numeric id of the user"),
         ],

@@ -20,7 +20,7 @@ pub static USER_INIT: Job = Job {
         description: "Requires the one-time secret that `user_create` returned. The secret works \
             only once, and only within 72 hours.",
         params: &[
-            Param::mandatory("name", ParamType::Name, "the name of the user"),
+            Param::mandatory("name", ParamType::UserName, "the name of the user"),
             Param::mandatory(
                 "one_time_secret",
                 ParamType::Line,

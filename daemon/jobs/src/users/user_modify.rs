@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
             to run them. The last administrator cannot be disabled or removed from exaadm, \
             and only root can change root. Returns the diff.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "the name of the user"),
+            Param::mandatory("username", ParamType::UserName, "the name of the user"),
             Param::optional(
                 "group",
                 ParamType::IntOrLine,

@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
             an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, which is replaced at \
             the first login.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "the name of the user"),
+            Param::mandatory("username", ParamType::UserName, "the name of the user"),
             Param::mandatory("password", ParamType::Line, "the new password")
                 .with_secrecy(JobParamRedaction::Password),
             Param::optional(

@@ -5,6 +5,7 @@ mod database_metrics;
 pub mod database_problems;
 mod file_problems;
 pub mod prometheus_metrics;
+mod service_problems;
 pub mod support_archive;
 
 use crate::cluster::master_succession;
@@ -55,6 +56,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         "booted": boot_time(),
         "wall_us": crate::local::wall_clock::wall_now().0,
         "load": load,
+        "drifted_files": super::managed_file_drift::drifted_files(),
         "machine": crate::local::machine_id::machine_uuid_and_addresses(),
         "disk": {"free_bytes": free, "bytes": total, "enough": engine.space.has_enough_space(),
                  "reserve_bytes": engine.space.reserve_bytes()},
@@ -157,6 +159,9 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
             );
         }
     }
+    service_problems::cluster_problems(engine, &state)
+        .into_iter()
+        .for_each(|(key, text)| add(key, text));
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
@@ -217,6 +222,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         .for_each(|text| add("address", text));
     database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
     file_problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
+    service_problems::drift_problems().into_iter().for_each(|text| add("drift", text));
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));

@@ -39,6 +39,7 @@ pub fn render_metrics(engine: &Engine) -> String {
     let problems = super::health_report(engine)["problems"].as_array().map_or(0, Vec::len);
     let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
     let gauges = collect_gauges(engine).into_iter().chain(super::file_problems::gauges(engine));
+    let gauges = gauges.chain(super::service_problems::gauges(engine));
     for (name, help, value) in gauges.chain(problems).chain(certificate_gauges(engine)) {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));

@@ -138,6 +138,15 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         &["ADDRESS:PORT of a second TLS port, which serves only the buckets to BucketFS clients."],
     ),
     define_setting_key(
+        "files.allow",
+        NodeSettingSyntax::List,
+        true,
+        &[
+            "The directories below which templates may write. Whoever may write into one such as",
+            "/etc/cron.d can run any program as root.",
+        ],
+    ),
+    define_setting_key(
         "databases.disks",
         NodeSettingSyntax::Map,
         false,

@@ -273,7 +273,7 @@ mod tests {
             }
             "images.folder" | "files.folder" => ("/srv/a", "/srv/a"),
             "databases.disks" => ("a=/srv/a", "{a: /srv/a}"),
-            "exec.allow" | "databases.programs" => ("/bin/a", "[/bin/a]"),
+            "exec.allow" | "databases.programs" | "files.allow" => ("/bin/a", "[/bin/a]"),
             "exec.users" => ("a,root", "[a, root]"),
             "exec.plugins" => ("wiki,db2:root", "[wiki, 'db2:root']"),
             "log.level" => ("warn", "warn"),

@@ -243,6 +243,8 @@ pub struct FileSettings {
     pub folder: Option<std::path::PathBuf>,
     /// The TLS port for BucketFS clients.
     pub listen: Option<SocketAddr>,
+    /// The directories below which templates may write.
+    pub allow: Vec<std::path::PathBuf>,
 }
 
 /// The settings file's section `console`: the web console.
@@ -425,6 +427,7 @@ impl Settings {
             (self.images.listen.is_none_or(|at| at.port() != 0), "images.listen", "give the port"),
             (self.images.folder.iter().all(|at| at.is_absolute()), "images.folder", "not absolute"),
             (self.files.folder.iter().all(|at| at.is_absolute()), "files.folder", "not absolute"),
+            (self.files.allow.iter().all(|at| at.is_absolute()), "files.allow", "not absolute"),
             (self.files.listen.is_none_or(|at| at.port() != 0), "files.listen", "give the port"),
             (
                 databases.disks.values().all(|at| at.is_absolute()),

@@ -4,7 +4,7 @@
 use super::DevClusterError;
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::node_process::DevClusterStopSignals;
-use super::settings_sections::{append_section, has_section};
+use super::settings_sections::{append_section, has_section, managed_files_folder};
 use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachinesInfo};
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -86,6 +86,8 @@ impl DevDemoEnvironment {
     pub async fn populate(&self, client: &DevClusterAdminClient) -> Result<(), DevClusterError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
+            let etc = managed_files_folder(self.directory.parent().unwrap_or(&self.directory));
+            add_sample_template(client, &etc).await.map_err(DevClusterError::Call)?;
             add_sample_config(client).await.map_err(DevClusterError::Call)?;
             durable_file::replace_atomically(&marker, b"", 0o600)
                 .map_err(DevClusterError::Write)?;
@@ -128,6 +130,19 @@ fn sample_plugin() -> std::io::Result<Vec<u8>> {
         archive.append_data(&mut header, name, text.as_bytes())?;
     }
     archive.into_inner()
+}
+
+async fn add_sample_template(
+    client: &DevClusterAdminClient,
+    etc: &Path,
+) -> Result<(), DevAdminCallError> {
+    let reason = Some("set up the demo");
+    let value = json!({"path": "app/motd", "value": "Welcome"});
+    client.run_job_with_reason("config_set", value, reason).await?;
+    let path = format!("{}/motd-{{node}}", etc.display());
+    let files = json!({path: {"text": "{{ app.motd }}\nThis is {{ node.name }}.\n"}});
+    let template = json!({"name": "motd", "reads": ["app/motd"], "files": files});
+    client.run_job_with_reason("template_set", template, reason).await.map(drop)
 }
 
 async fn add_sample_config(client: &DevClusterAdminClient) -> Result<(), DevAdminCallError> {

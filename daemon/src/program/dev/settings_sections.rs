@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub fn has_section(data: &Path, name: &str) -> bool {
     let text = fs::read_to_string(data.join(crate::local::settings::FILE)).unwrap_or_default();
@@ -27,7 +27,12 @@ pub fn allow_traversal(directory: &Path) -> Result<(), DevClusterError> {
         .map_err(io_error(format!("change the mode of {}", directory.display())))
 }
 
-/// Gives a node a `files.folder`, unless its settings file has a section `files`.
+/// The folder in which all nodes of a development cluster let templates write.
+pub fn managed_files_folder(cluster: &Path) -> PathBuf {
+    cluster.canonicalize().unwrap_or_else(|_| cluster.to_owned()).join("etc")
+}
+
+/// Gives a node `files.folder` and `files.allow`, unless its settings file has a section `files`.
 pub fn add_files_folder(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
     if has_section(data, "files") {
         return Ok(());
@@ -35,5 +40,9 @@ pub fn add_files_folder(cluster: &Path, id: u32, data: &Path) -> Result<(), DevC
     if nix::unistd::Uid::effective().is_root() {
         allow_traversal(cluster)?;
     }
-    append_section(data, "files", &json!({"folder": cluster.join(format!("files/n{id}"))}))
+    let allowed = managed_files_folder(cluster);
+    tiebeamd_store::durable_file::create_readable_dirs(&allowed)
+        .map_err(io_error(format!("create {}", allowed.display())))?;
+    let folder = cluster.join(format!("files/n{id}"));
+    append_section(data, "files", &json!({"folder": folder, "allow": [allowed]}))
 }

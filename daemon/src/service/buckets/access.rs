@@ -90,7 +90,7 @@ pub(super) async fn authorize(
     }
     if let Some(scheme) = request.scheme {
         let headers = &mut Arc::make_mut(&mut request.call.facts).headers;
-        headers.insert("authorization".to_owned(), format!("{scheme} {}", caller.user));
+        headers.insert("authorization".to_owned(), caller.authorization_for_record(scheme));
     }
     request.call.caller = Some(caller);
     Ok(())

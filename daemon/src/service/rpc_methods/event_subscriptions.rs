@@ -5,6 +5,7 @@
 use super::arguments::RpcArguments;
 use super::{MethodAccess, RpcMethodDeclaration, caller_name, until_revoked};
 use crate::engine::Engine;
+use crate::engine::config_read_right::check_config_read;
 use crate::engine::event_subscriptions::POLL_S;
 use crate::engine::event_subscriptions::SubscriberCursor;
 use crate::engine::event_subscriptions::SubscriptionFilter;
@@ -16,6 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply_effects::{ClusterEventBody, Event};
+use tiebeam_core::{ConfigPath, tree_diff};
 use tiebeam_proto::RpcError;
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, SubscriberEventStream};
 use tokio::sync::watch;
@@ -26,7 +28,7 @@ pub(super) const SUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
     right: MethodAccess::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["string"], &["string", "struct"]],
-    help: "subscribe({jobs, kinds, since}): an id for events() and unsubscribe()",
+    help: "subscribe({jobs, kinds, path, since}): an id for events() and unsubscribe()",
     run: |engine, call, arguments| Box::pin(async move { subscribe(&engine, &call, &arguments) }),
 };
 
@@ -60,6 +62,27 @@ fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCur
     SubscriberCursor { cursor, progress_count: engine.metrics.progress.updates_so_far() }
 }
 
+fn parse_filter(
+    engine: &Engine,
+    user: &str,
+    value: &Value,
+) -> Result<SubscriptionFilter, RpcError> {
+    let filter = SubscriptionFilter::parse(value)?;
+    filter.path.iter().try_for_each(|path| check_config_read(engine, user, path, false))?;
+    Ok(filter)
+}
+
+/// Reads the job's record only if the revision also changed something above or beside the path.
+fn has_change_at(engine: &Engine, event: &Event, path: &ConfigPath) -> bool {
+    let ClusterEventBody::Config { scope, job, .. } = &event.body else { return false };
+    let scope = ConfigPath::from_unchecked(scope);
+    let is_in_record = || {
+        let found = engine.job_record(job).ok().flatten();
+        found.is_none_or(|(record, _)| !tree_diff::changes_within(&record.change, path).is_empty())
+    };
+    path.covers(&scope) || scope.covers(path) && is_in_record()
+}
+
 /// The next events to deliver, and the cursor after them.
 fn next_event_page(
     engine: &Engine,
@@ -75,6 +98,13 @@ fn next_event_page(
     }
     let here = page.gap.map_or(at.cursor, |(_, to)| to);
     let cursor = page.events.last().map_or(here, |event| event.cursor);
+    if let Some(path) = &filter.path {
+        if check_config_read(engine, user, path, false).is_ok() {
+            let changes = page.events.iter().filter(|event| has_change_at(engine, event, path));
+            out.extend(changes.map(Event::to_json));
+        }
+        return (out, SubscriberCursor { cursor, ..at });
+    }
     // Membership events are public, because everyone may run node_list.
     let is_public = |event: &Event| {
         matches!(
@@ -162,11 +192,12 @@ pub fn open_subscription(
     user: String,
     filter: &Value,
 ) -> Result<SubscriberEventStream, RpcError> {
-    Ok(event_stream(engine, user, SubscriptionFilter::parse(filter)?))
+    let filter = parse_filter(&engine, &user, filter)?;
+    Ok(event_stream(engine, user, filter))
 }
 
 fn subscribe(engine: &Engine, call: &RpcCallContext, a: &RpcArguments) -> Result<Value, RpcError> {
-    let filter = SubscriptionFilter::parse(a.value_at(0))?;
+    let filter = parse_filter(engine, caller_name(call), a.value_at(0))?;
     let at = initial_cursor(engine, &filter);
     Ok(json!(engine.subscriptions.add(caller_name(call), filter, at)?))
 }
@@ -189,7 +220,7 @@ async fn long_poll_events(
     let seconds = a.seconds_or_default(1, 30, POLL_S)?;
     let (filter, mut at) = match id {
         Some(id) => engine.subscriptions.find(user, id)?,
-        None => SubscriptionFilter::parse(a.value_at(0))
+        None => parse_filter(&engine, user, a.value_at(0))
             .map(|filter| (filter.clone(), initial_cursor(&engine, &filter)))?,
     };
     let _waits = engine.wait_limits.acquire(user)?;

@@ -3,7 +3,7 @@
 use super::arguments::RpcArguments;
 use super::{
     MethodAccess, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
-    until_revoked_or_isolated,
+    secret_reveal, until_revoked_or_isolated,
 };
 use crate::cluster::MemberWaitCountGuard;
 use crate::engine::Engine;
@@ -118,6 +118,7 @@ async fn job_start(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let kwargs = JobCallOptions::parse(a.value_at(1))?;
+    secret_reveal::refuse_in_job_start(a.required_string(0)?, &kwargs)?;
     if kwargs.wait_ms.is_some() {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
             .field("wait_s")
@@ -139,6 +140,7 @@ async fn job_exec(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let kwargs = JobCallOptions::parse(a.value_at(1))?;
+    let reveal = secret_reveal::requested_path(a.required_string(0)?, &kwargs)?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
     let waits = engine.wait_limits.acquire(caller_name(&call))?;
     if kwargs.volatile {
@@ -177,6 +179,9 @@ async fn job_exec(
             answer.result_warnings.push(warning);
         }
     }
+    if let Some((path, output)) = reveal.zip(answer.result_output.as_mut()) {
+        secret_reveal::reveal_secrets(&engine, &call, &path, output).await?;
+    }
     result_to_json(answer)
 }
 
@@ -192,8 +197,7 @@ async fn wait_for_committed_result(
     call: &RpcCallContext,
     record: &JobRecord,
 ) -> ResultObject {
-    let mut answer =
-        result_for_caller::job_result_for_user(engine, caller_name(call), record, true);
+    let mut answer = result_for_caller::job_result_for_user(engine, call, record);
     if record.result.result_revision.is_none() {
         return answer;
     }
@@ -202,7 +206,7 @@ async fn wait_for_committed_result(
         // not apply it in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
-            result_for_caller::job_result_for_user(engine, caller_name(call), &record, true)
+            result_for_caller::job_result_for_user(engine, call, &record)
         });
     };
     match engine.cluster.wait_committed(index).await {

@@ -11,6 +11,7 @@ mod job_history;
 mod job_lifecycle;
 mod login;
 mod parent_child_fields;
+mod secret_reveal;
 mod web_console;
 
 use crate::engine::{Engine, login_validity};

@@ -76,6 +76,9 @@ fn issue_console_code(
         let why = "console.enabled is false on this node, or for root unix_socket.remote_root";
         return Err(RpcError::new(ErrorCode::Forbidden, why));
     }
+    if call.has_api_token() {
+        return Err(RpcError::new(ErrorCode::Forbidden, "an API token cannot open the console"));
+    }
     let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
     let code =

@@ -5,11 +5,11 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Print the configuration or a part of it
 ///
-/// Secrets are shown as commitments (hashes). Prints YAML, or JSON with -j.
+/// Secrets are shown as hashes, unless you give --reveal. Prints YAML, or JSON with -j.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigGetCommand {
@@ -19,10 +19,28 @@ pub struct ConfigGetCommand {
     /// Print it as it was at this revision
     #[arg(long, value_name = "NUMBER")]
     revision: Option<u64>,
+    /// Print the secrets below `app` in clear; the history notes that
+    #[arg(long, conflicts_with = "revision")]
+    reveal: bool,
+    /// Wait until the value changes, and print the new one
+    #[arg(long, conflicts_with = "revision")]
+    wait: bool,
 }
 
 impl ConfigGetCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        if self.wait || self.reveal {
+            let path = self.path.as_deref().unwrap_or_default();
+            let client = session.client()?;
+            let mut value = Value::Null;
+            if self.wait {
+                let now =
+                    client.exec("config_get", json!({"path": path}), &StartOptions::default())?;
+                value = client.config_watch(path, &now.result_output.unwrap_or_default())?;
+            }
+            session.print_value(&if self.reveal { client.config_reveal(path)? } else { value })?;
+            return Ok(CliExitStatus::Ok);
+        }
         let params =
             params_without_nulls([("path", json!(self.path)), ("revision", json!(self.revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;

@@ -1,0 +1,87 @@
+//! `tiebeam template set`: sends a template that is written in a file.
+
+use super::config::run_job;
+use super::config::set::render_change_diff;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::args::time_parsing;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tiebeam_proto::yaml;
+
+/// The places at which `0644` and `8.10` are meant as they are typed.
+const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/verify"];
+
+/// Render the configuration into files on the nodes
+///
+/// `tiebeam template list`, `apply` and `remove` run the jobs template_list, template_apply and
+/// template_remove.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "template", verbatim_doc_comment)]
+pub struct TemplateCommand {
+    #[command(subcommand)]
+    below: TemplateSubcommand,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum TemplateSubcommand {
+    /// Create or replace a template, and print the diff
+    Set {
+        /// YAML with the parameters of template_set; a file may have `source: FILE` for `text`
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// The reason, which is kept in the record
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
+        #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+        confirm_within: Option<Duration>,
+    },
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(path).map_err(|source| CliError::File {
+        what: "read",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// A `source` is relative to the template's own file.
+fn read_template(path: &Path) -> Result<Value, CliError> {
+    let unusable =
+        |why: &dyn std::fmt::Display| CliError::usage(format!("{}: {why}", path.display()));
+    let text = yaml::decode(&read_bytes(path)?).map_err(|error| unusable(&error))?;
+    let document = yaml::read(&text).map_err(|error| unusable(&error))?;
+    let mut document = document.ok_or_else(|| unusable(&"it is empty"))?;
+    document.keep_strings(&STRING_POINTERS);
+    let mut params = document.to_value().map_err(|error| unusable(&error))?;
+    if !params.is_object() {
+        return Err(unusable(&"it must be a map with `name` and `files`"));
+    }
+    let files = params.get_mut("files").and_then(Value::as_object_mut).into_iter().flatten();
+    for file in files.filter_map(|(_, file)| file.as_object_mut()) {
+        let Some(source) = file.remove("source") else { continue };
+        let source = source.as_str().filter(|_| !file.contains_key("text"));
+        let source =
+            source.ok_or_else(|| unusable(&"`source` is a file's name, in place of `text`"))?;
+        let text = String::from_utf8(read_bytes(&path.with_file_name(source))?);
+        let text = text.map_err(|_| unusable(&format!("{source} is not UTF-8")))?;
+        file.insert("text".to_owned(), text.into());
+    }
+    Ok(params)
+}
+
+impl RunnableSubcommand for TemplateCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let TemplateSubcommand::Set { file, reason, confirm_within } = self.below;
+        let options = StartOptions { reason, confirm_within, ..StartOptions::default() };
+        let result = run_job(session, "template_set", read_template(&file)?, &options)?;
+        session.print_result(&render_change_diff(&result, &session.screen))?;
+        Ok(CliExitStatus::Ok)
+    }
+}

@@ -1,0 +1,60 @@
+//! What a service needs of the configuration: its secrets, and a wait for a change.
+
+use crate::async_client::Client;
+use crate::error::Error;
+use crate::start_options::StartOptions;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tiebeam_proto::outcome::UNFINISHED;
+
+/// Duration of one long poll. It is short enough to detect a lost master.
+const POLL: Duration = Duration::from_secs(20);
+const MISSING_PATH: &str = "there is nothing at ";
+
+impl Client {
+    /// The value at `path`, with the secrets below `app` in clear.
+    ///
+    /// # Errors
+    /// The errors of [`Client::run`].
+    pub async fn config_reveal(&self, path: &str) -> Result<Value, Error> {
+        let params = json!({"path": path, "reveal": true});
+        let options = StartOptions::default();
+        loop {
+            // Only the answer of `job_exec` has the secrets, so an unfinished call is repeated.
+            let result = self.exec_within("config_get", params.clone(), &options, POLL).await?;
+            match result.result_code {
+                0 => return Ok(result.result_output.unwrap_or_default()),
+                UNFINISHED => {}
+                _ => return Err(Error::Job(Box::new(result))),
+            }
+        }
+    }
+
+    /// Waits until the value at `path` differs from `known`, and returns it. An absent value is
+    /// `null`, and a secret is its commitment. Dropping the future ends the wait.
+    ///
+    /// # Errors
+    /// The errors of [`Client::run`].
+    pub async fn config_watch(&self, path: &str, known: &Value) -> Result<Value, Error> {
+        let options = StartOptions { volatile: true, ..StartOptions::default() };
+        let mut filter = json!({"path": path});
+        let mut wait = Duration::ZERO;
+        loop {
+            // The cursor is taken before the read, so that no change falls between them.
+            let call = json!([filter, wait.as_secs()]);
+            let events = self.call_long_poll("events", call, true, wait).await?;
+            let last = events.as_array().and_then(|events| events.last());
+            filter["since"] = last.map(|last| last["cursor"].clone()).unwrap_or_default();
+            wait = POLL;
+            let result = self.exec("config_get", json!({"path": path}), &options).await?;
+            let is_absent = result.result_desc.starts_with(MISSING_PATH);
+            if result.result_code != 0 && !is_absent {
+                return Err(Error::Job(Box::new(result)));
+            }
+            let value = result.result_output.unwrap_or_default();
+            if value != *known {
+                return Ok(value);
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Compares, installs and restores the files of one template.
+//!
+//! The record changes before the files do. So after a crash at any point, each file is whole, is
+//! known as this node's own, and can be taken back.
+
+use super::RenderRequest;
+use super::file_on_disk::{self, FileOnDisk, place_staged_file, stage_file, staged_path};
+use super::node_record::{NodeRecord, OwnVersions, RecordFolder, UndoRecord};
+use super::render::{READABLE_BY_OTHERS, RenderedFile};
+use super::service_commands::ServiceCommand;
+use std::io;
+use std::path::Path;
+use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+use tiebeamd_store::crash_point::crash_point;
+use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
+
+const DIFF_CHARS_MAX: usize = 12_000;
+
+pub(super) struct NodeRollout<'a> {
+    request: &'a RenderRequest,
+    folder: RecordFolder,
+    record: NodeRecord,
+    /// Whether the service may have read files that this installation wrote.
+    has_reloaded: bool,
+}
+
+fn about(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
+    move |error| format!("{}: {error}", path.display())
+}
+
+fn own_versions(files: &[RenderedFile]) -> OwnVersions {
+    files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
+}
+
+fn is_current(file: &RenderedFile, old: Option<&FileOnDisk>) -> bool {
+    old.is_some_and(|old| old.facts == file.facts)
+}
+
+/// A file with a secret is never readable by others, so the modes decide what may be shown.
+fn describe_change(file: &RenderedFile, old: Option<&FileOnDisk>) -> String {
+    let path = file.path.to_string_lossy();
+    let mut versions = old.map(|old| &old.facts).into_iter().chain([&file.facts]);
+    if versions.any(|facts| facts.mode & READABLE_BY_OTHERS == 0) {
+        return format!("{path} changes, and is not for others to read\n");
+    }
+    if old.is_some_and(|old| old.facts.sha256 == file.facts.sha256) {
+        return format!("{path} gets another owner or mode\n");
+    }
+    let before = String::from_utf8_lossy(old.map_or(&[][..], |old| &old.content));
+    let diff = similar::TextDiff::from_lines(&*before, file.content.as_str());
+    diff.unified_diff().header(&path, &path).to_string()
+}
+
+fn run_command(name: &str, command: Option<&ServiceCommand>) -> Result<(), String> {
+    command.map_or(Ok(()), |command| command.run(name, Path::new("")))
+}
+
+impl<'a> NodeRollout<'a> {
+    pub fn new(
+        request: &'a RenderRequest,
+        folder: RecordFolder,
+    ) -> Result<NodeRollout<'a>, String> {
+        let record = folder.read().map_err(about(&request.record_folder))?;
+        Ok(NodeRollout { request, folder, has_reloaded: record.is_reload_due, record })
+    }
+
+    fn save_record(&self) -> Result<(), String> {
+        self.folder.write(&self.record).map_err(about(&self.request.record_folder))
+    }
+
+    /// Says how somebody else's file stands in the way.
+    fn obstacle(&self, file: &RenderedFile, old: Option<&FileOnDisk>) -> Option<&'static str> {
+        match self.record.own.get(&file.path) {
+            _ if is_current(file, old) => None,
+            Some(own) if own.contains(&old.map(|old| old.facts.clone())) => None,
+            Some(_) => Some("has been changed by somebody else"),
+            None if old.is_none_or(|old| old.facts.sha256 == file.facts.sha256) => None,
+            None => Some("exists with other content"),
+        }
+    }
+
+    fn read_old_files(&self, files: &[RenderedFile]) -> Result<Vec<Option<FileOnDisk>>, String> {
+        let read = |file: &RenderedFile| {
+            let old = file_on_disk::read_file(&file.path).map_err(about(&file.path))?;
+            match self.obstacle(file, old.as_ref()).filter(|_| !self.request.force) {
+                Some(why) => {
+                    Err(format!("{} {why}; `force: true` overwrites it", file.path.display()))
+                }
+                None => Ok(old),
+            }
+        };
+        files.iter().map(read).collect()
+    }
+
+    fn report(&self, files: &[RenderedFile], olds: &[Option<FileOnDisk>]) -> RolloutReport {
+        let mut changed =
+            files.iter().zip(olds).filter(|(file, old)| !is_current(file, old.as_ref())).peekable();
+        let mut report = RolloutReport::default();
+        report.is_changed = changed.peek().is_some() || self.record.is_reload_due;
+        report.needs_install = report.is_changed || self.record.own != own_versions(files);
+        if self.request.step == RolloutStep::Diff {
+            let diff: String =
+                changed.map(|(file, old)| describe_change(file, old.as_ref())).collect();
+            report.diff = diff.chars().take(DIFF_CHARS_MAX).collect();
+        }
+        report
+    }
+
+    pub fn compare(&self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
+        Ok(self.report(files, &self.read_old_files(files)?))
+    }
+
+    fn keep_overwritten_file(&self, path: &Path, old: &FileOnDisk) -> io::Result<()> {
+        let folder = &self.request.replaced_folder;
+        let name = format!("{}{}", self.request.job, path.to_string_lossy().replace('/', "-"));
+        let name = &name[..name.floor_char_boundary(200)];
+        let kept = ensure_dir(folder, 0o700)
+            .and_then(|()| replace_atomically(&folder.join(name), &old.content, 0o600));
+        kept.map_err(|error| error.source)
+    }
+
+    /// Notes how to go back. After an interrupted installation, that is to the files before it.
+    fn begin(&mut self, files: &[RenderedFile], olds: &[Option<FileOnDisk>]) -> Result<(), String> {
+        let job = self.request.job.clone();
+        let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
+        let mut undo = match unfinished {
+            Some(undo) => UndoRecord { job, ..undo },
+            None => UndoRecord { job, files: Default::default(), own: self.record.own.clone() },
+        };
+        for (file, old) in files.iter().zip(olds) {
+            if let Some(old) = old {
+                if self.obstacle(file, Some(old)).is_some() {
+                    self.keep_overwritten_file(&file.path, old)
+                        .map_err(about(&self.request.replaced_folder))?;
+                }
+                self.folder
+                    .write_file(&old.facts.sha256, &old.content)
+                    .map_err(about(&self.request.record_folder))?;
+            }
+            let old = old.as_ref().map(|old| old.facts.clone());
+            let oldest = undo.files.entry(file.path.clone()).or_insert(old.clone()).clone();
+            self.record.own.insert(file.path.clone(), vec![oldest, old, Some(file.facts.clone())]);
+        }
+        self.record.undo = Some(undo);
+        self.record.is_reload_due = true;
+        self.save_record()
+    }
+
+    fn write_and_reload(&mut self, changed: &[&RenderedFile]) -> Result<(), String> {
+        let request = self.request;
+        for file in changed {
+            stage_file(&file.path, file.content.as_bytes(), &file.facts)
+                .map_err(about(&file.path))?;
+            crash_point("render.staged");
+        }
+        let early_check = request.check.as_ref().filter(|check| check.takes_staged_file());
+        if let Some((check, file)) = early_check.zip(changed.first()) {
+            check.run("check", &staged_path(&file.path))?;
+        }
+        for file in changed {
+            place_staged_file(&file.path).map_err(about(&file.path))?;
+            crash_point("render.renamed");
+        }
+        run_command("check", request.check.as_ref().filter(|_| early_check.is_none()))?;
+        crash_point("render.checked");
+        self.has_reloaded = true;
+        run_command("reload", request.reload.as_ref())?;
+        crash_point("render.reloaded");
+        run_command("verify", request.verify.as_ref())?;
+        request.peers.check()
+    }
+
+    pub fn install(&mut self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
+        let olds = self.read_old_files(files)?;
+        let mut report = self.report(files, &olds);
+        if report.is_changed {
+            self.begin(files, &olds)?;
+            crash_point("render.recorded");
+            let changed =
+                files.iter().zip(&olds).filter(|(file, old)| !is_current(file, old.as_ref()));
+            let written = self.write_and_reload(&Vec::from_iter(changed.map(|(file, _)| file)));
+            written.map_err(|why| match self.restore() {
+                Ok(()) => why,
+                Err(also) => format!("{why}, and the old files may not be in use: {also}"),
+            })?;
+        }
+        self.record.own = own_versions(files);
+        self.record.is_reload_due = false;
+        self.save_record()?;
+        crash_point("render.finished");
+        // A killed process may have installed the files for this job, and left no report.
+        report.is_changed = self.is_undo_of_this_job();
+        Ok(report)
+    }
+
+    fn is_undo_of_this_job(&self) -> bool {
+        self.record.undo.as_ref().is_some_and(|undo| undo.job == self.request.job)
+    }
+
+    pub fn restore_for_job(&mut self) -> Result<(), String> {
+        let Some(undo) = self.record.undo.as_ref().filter(|_| self.is_undo_of_this_job()) else {
+            return Ok(());
+        };
+        for (path, old) in &undo.files {
+            self.record.own.entry(path.clone()).or_default().push(old.clone());
+        }
+        self.record.is_reload_due = true;
+        self.has_reloaded = true;
+        self.save_record()?;
+        self.restore()
+    }
+
+    fn restore(&mut self) -> Result<(), String> {
+        let Some(undo) = self.record.undo.clone() else { return Ok(()) };
+        for (path, old) in &undo.files {
+            let found = file_on_disk::read_file(path).ok();
+            let is_own = |file: &&FileOnDisk| {
+                self.record.own.get(path).is_some_and(|own| own.contains(&Some(file.facts.clone())))
+            };
+            if let Some(edited) = found.iter().flatten().find(|file| !is_own(file)) {
+                self.keep_overwritten_file(path, edited)
+                    .map_err(about(&self.request.replaced_folder))?;
+            }
+            let now = found.map(|found| found.map(|file| file.facts));
+            let restored = match old {
+                _ if now.as_ref() == Some(old) => Ok(()),
+                None => file_on_disk::remove_file(path),
+                Some(facts) => (self.folder.old_content(facts))
+                    .and_then(|content| stage_file(path, &content, facts))
+                    .and_then(|()| place_staged_file(path)),
+            };
+            restored
+                .and_then(|()| file_on_disk::remove_file(&staged_path(path)))
+                .map_err(about(path))?;
+            crash_point("render.restored");
+        }
+        run_command("reload", self.request.reload.as_ref().filter(|_| self.has_reloaded))?;
+        self.record = NodeRecord { own: undo.own, is_reload_due: false, undo: None };
+        self.save_record()
+    }
+}

@@ -1,0 +1,88 @@
+//! `tiebeamd render`: one step of a template's rollout on this node.
+//!
+//! It is a command like any other, and so outlives the daemon. It reads a [`RenderRequest`] from
+//! standard input, and writes its report into a file. Its output is that of the site's commands.
+
+mod file_on_disk;
+mod install;
+pub mod node_record;
+mod render;
+mod service_commands;
+
+use nix::sys::resource::{Resource, setrlimit};
+use node_record::RecordFolder;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+
+pub use service_commands::{ReachablePeers, ServiceCommand};
+
+/// The first argument of `tiebeamd` that selects [`main`].
+pub const SUBCOMMAND: &str = "render";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct FileRequest {
+    /// The daemon has checked it against `files.allow`.
+    pub path: PathBuf,
+    pub text: String,
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: Option<u32>,
+}
+
+/// It has secrets in clear.
+#[derive(Serialize, Deserialize)]
+pub struct RenderRequest {
+    pub job: String,
+    pub step: RolloutStep,
+    pub force: bool,
+    pub files: Vec<FileRequest>,
+    pub values: Value,
+    /// The same values with other ones in place of the secrets.
+    pub masked_values: Value,
+    pub check: Option<ServiceCommand>,
+    pub reload: Option<ServiceCommand>,
+    pub verify: Option<ServiceCommand>,
+    pub peers: ReachablePeers,
+    pub record_folder: PathBuf,
+    /// The folder for copies of the files that `force` overwrites.
+    pub replaced_folder: PathBuf,
+    pub result_path: PathBuf,
+}
+
+fn run_step(request: &RenderRequest) -> Result<RolloutReport, String> {
+    let folder = RecordFolder::lock(&request.record_folder)
+        .map_err(|error| format!("the node's record: {error}"))?;
+    let mut rollout = install::NodeRollout::new(request, folder)?;
+    match request.step {
+        RolloutStep::Restore => rollout.restore_for_job().map(|()| RolloutReport::default()),
+        RolloutStep::Install => rollout.install(&render::render_files(request)?),
+        _ => rollout.compare(&render::render_files(request)?),
+    }
+}
+
+pub fn main() -> ExitCode {
+    let _ = nix::sys::prctl::set_dumpable(false);
+    let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+    let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
+    let Ok(request) = serde_json::from_str::<RenderRequest>(&input) else {
+        eprintln!("tiebeamd: only the daemon starts `render`");
+        return ExitCode::FAILURE;
+    };
+    let report = run_step(&request).unwrap_or_else(|error| {
+        let mut report = RolloutReport::default();
+        report.error = Some(error);
+        report
+    });
+    let json = serde_json::json!({"output": report}).to_string();
+    match tiebeamd_store::durable_file::replace_atomically(
+        &request.result_path,
+        json.as_bytes(),
+        0o600,
+    ) {
+        Ok(()) if report.error.is_none() => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    }
+}

@@ -1,0 +1,72 @@
+//! Permits for paths of the configuration: which calls they cover, and what their holders may see.
+
+use crate::Run;
+use serde_json::Value;
+use tiebeam_core::device_action::JobPermitsAndDeviceAction;
+use tiebeam_core::device_permit::Permit;
+use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::{ConfigPath, State};
+
+/// The jobs that a permit for paths can allow.
+pub(crate) const JOBS: [&str; 8] = [
+    "config_get",
+    "config_set",
+    "config_merge",
+    "config_delete",
+    "config_log",
+    "config_diff",
+    "config_blame",
+    "config_undo",
+];
+/// These jobs have no parameter `path`, and keep to the holder's paths by themselves.
+const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
+
+fn paths_of(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
+    permit.paths.iter().map(|path| ConfigPath::from_unchecked(path))
+}
+
+fn permits_for<'a>(
+    job: &'a str,
+    state: &'a State,
+    caller: CallingUserAndTime<'a>,
+) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+    let valid = state.valid_user_permits(caller.user, caller.now);
+    valid.filter(move |(_, permit)| permit.may.iter().any(|may| may == job))
+}
+
+/// The caller's permits that cover a call of one of [`JOBS`].
+pub(crate) fn covering_permits(
+    job: &str,
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> JobPermitsAndDeviceAction {
+    let path = params.get("path").and_then(Value::as_str).unwrap_or_default();
+    let covers = |permit: &Permit| {
+        let has_path = paths_of(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
+        (has_path || JOBS_WITHOUT_PATH.contains(&job))
+            && (permit.reveal || params.get("reveal") != Some(&Value::Bool(true)))
+    };
+    let covering = permits_for(job, state, caller).filter(|(_, permit)| covers(permit));
+    let permits = covering.map(|(id, _)| *id).collect();
+    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
+}
+
+/// The outermost paths to which the job is confined. `None` for an administrator.
+pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
+    let state = run.state();
+    if state.may_issue_permits(run.caller()) {
+        return None;
+    }
+    let permits = permits_for(job, &state, run.principal());
+    let paths = permits.flat_map(|(_, permit)| paths_of(permit)).collect();
+    Some(crate::app_section_writes::outermost_paths(paths))
+}
+
+/// Whether the caller could read the secret at this path.
+pub(crate) fn may_reveal(run: &Run, at: &ConfigPath) -> bool {
+    let state = run.state();
+    let reveals = |permit: &Permit| permit.reveal && paths_of(permit).any(|own| own.covers(at));
+    state.may_issue_permits(run.caller())
+        || permits_for("config_get", &state, run.principal()).any(|(_, permit)| reveals(permit))
+}

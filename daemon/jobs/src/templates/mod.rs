@@ -1,0 +1,32 @@
+//! The jobs that render the configuration into files on the nodes.
+
+pub mod due_rollouts;
+pub(crate) mod template_apply;
+pub(crate) mod template_list;
+pub(crate) mod template_set;
+
+use serde_json::Value;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::templates::{Template, all_templates, find_template};
+use tiebeam_core::{State, feature_level};
+use tiebeam_proto::RpcError;
+
+const NAME: Param = Param::mandatory("name", ParamType::Name, "the template's name");
+
+const READ: JobDeclaration = JobDeclaration {
+    group: "templates",
+    since_level: feature_level::TEMPLATES,
+    ..JobDeclaration::READ
+};
+
+fn name_param(params: &Params) -> &str {
+    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn named_template(state: &State, params: &Params) -> Result<Template, RpcError> {
+    let name = name_param(params);
+    find_template(&state.config, name).ok_or_else(|| {
+        let known = all_templates(&state.config);
+        RpcError::no_such(NAME.name, "template", name, known.iter().map(|(name, _)| name.as_str()))
+    })
+}

@@ -1,0 +1,277 @@
+//! `template_apply`: a rollout. All nodes prepare, then they install batch by batch, and after a
+//! failure those that had installed restore their old files.
+
+use super::due_rollouts::input_digest;
+use super::{NAME, name_param, named_template};
+use crate::environment_traits::TemplateCommand;
+use crate::node_batches::{JobResultOnNode, last_words};
+use crate::node_selector::{self, format_nodes, nodes_matching_any};
+use crate::{CommandRequest, Job, JobError, Run};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tiebeam_core::State;
+use tiebeam_core::device_action::DeviceCommandFlags;
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::templates::{RolloutScope, SCOPE_KEY, SECTION, Template, rollout_lock};
+use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+use tiebeam_proto::{Outcome, RpcError};
+
+const PREPARE_TIMEOUT_S: u64 = 30;
+/// Four commands of 60 s each, 30 s to reach the other nodes, and a margin. A node must have the
+/// time to restore its files by itself.
+const INSTALL_TIMEOUT_S: u64 = 330;
+const RESTORE_TIMEOUT_S: u64 = 90;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "template_apply",
+        group: "templates",
+        summary: "Render a template's files on its nodes, and reload the service",
+        description: "All nodes render the files first, and any fault ends the job before a file \
+            is touched. Then one batch after another writes, checks, reloads and verifies. After \
+            a failure, every node gets its old files back. Returns `{node id: {result, error}}`, \
+            where `result` is changed, unchanged, failed, restored or not_run. Offline and \
+            suspended nodes are not_run. A dry run adds each node's `diff`.",
+        params: &[
+            NAME,
+            Param::optional(
+                "nodes",
+                ParamType::Nodes,
+                "which of the template's nodes (default: all)",
+            ),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "overwrite files that somebody else has written, and keep copies (default: false)",
+            ),
+        ],
+        examples: &[r#"{"name": "motd"}"#],
+        locks: |_, params| vec![rollout_lock(name_param(params))],
+        state_check: |state, caller, params| targets(state, caller, params).map(drop),
+        targets,
+        has_preview: true,
+        since_level: super::READ.since_level,
+        ..JobDeclaration::ACT
+    },
+    run: |run| Box::pin(template_apply(run)),
+};
+
+fn targets(
+    state: &State,
+    _: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<JobTargets, RpcError> {
+    let template = named_template(state, params)?;
+    let own = nodes_matching_any(state, &template.nodes);
+    let mut targets = node_selector::node_targets(state, params, "nodes")?;
+    targets.nodes.retain(|node| own.contains_key(node));
+    if targets.nodes.is_empty() && params.contains_key("nodes") {
+        return Err(RpcError::invalid("nodes", "the template has none of them; see template_list"));
+    }
+    let uses =
+        |targets: JobTargets, read: &String| targets.using(state, &Vec::from_iter(read.split('/')));
+    Ok(template.reads.iter().fold(targets.using(state, &[SECTION, name_param(params)]), uses))
+}
+
+/// The end of a step that has not succeeded.
+struct StepFailure {
+    outcome: Outcome,
+    error: String,
+    /// Whether the step was cut off, so that the node has not restored its files by itself.
+    is_interrupted: bool,
+    /// Whether the node has reported an end, and so is there for another step.
+    has_record: bool,
+}
+
+async fn run_step(
+    run: &Run,
+    node: u32,
+    step: RolloutStep,
+    label: &str,
+) -> Result<RolloutReport, StepFailure> {
+    let key = format!("{label}-n{node}");
+    let name = name_param(run.params()).to_owned();
+    let request = CommandRequest {
+        key: key.clone(),
+        node,
+        timeout_s: match step {
+            RolloutStep::Install => INSTALL_TIMEOUT_S,
+            RolloutStep::Restore => RESTORE_TIMEOUT_S,
+            _ => PREPARE_TIMEOUT_S,
+        },
+        template: Some(Box::new(TemplateCommand {
+            name,
+            step,
+            force: run.bool_param("force", false),
+        })),
+        terms: DeviceCommandFlags { restores: step == RolloutStep::Restore, ..Default::default() },
+        ..CommandRequest::default()
+    };
+    let ended = run.run_command(request).await;
+    let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);
+    let Ok(record) = ended else {
+        return Err(StepFailure { outcome, error, is_interrupted: true, has_record: false });
+    };
+    let written = run.world().program_result(&key).await.ok().and_then(|result| result.output);
+    let report = written.and_then(|output| RolloutReport::deserialize(output).ok());
+    if outcome == Outcome::Ok {
+        return Ok(report.unwrap_or_default());
+    }
+    let is_interrupted = report.is_none() && !(record.started.is_none() && record.is_definite());
+    let words = match &report {
+        Some(report) => report.output_of_failed_command(&record.output),
+        None => last_words(&record),
+    };
+    let error = report.and_then(|report| report.error).unwrap_or(error);
+    let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
+    Err(StepFailure { outcome, error, is_interrupted, has_record: true })
+}
+
+/// A second try completes a step that a kill or a power cut has interrupted.
+async fn run_step_with_retry(
+    run: &Run,
+    node: u32,
+    step: RolloutStep,
+    label: &str,
+) -> Result<RolloutReport, StepFailure> {
+    match run_step(run, node, step, label).await {
+        Err(failure)
+            if failure.is_interrupted
+                && failure.has_record
+                && failure.outcome != Outcome::Cancelled =>
+        {
+            let again = run_step(run, node, step, &format!("{label}-again")).await;
+            again.map_err(|again| StepFailure { is_interrupted: true, has_record: true, ..again })
+        }
+        ended => ended,
+    }
+}
+
+#[derive(Default)]
+struct RolloutResults {
+    by_node: Map<String, Value>,
+    failures: Vec<(u32, StepFailure)>,
+}
+
+impl RolloutResults {
+    fn set(&mut self, node: u32, result: &str) {
+        self.by_node.insert(node.to_string(), json!({"result": result}));
+    }
+
+    fn set_by_report(&mut self, node: u32, report: &RolloutReport) {
+        self.set(node, if report.is_changed { "changed" } else { "unchanged" });
+    }
+
+    fn fail(&mut self, node: u32, failure: StepFailure) {
+        self.by_node.insert(node.to_string(), json!({"result": "failed", "error": failure.error}));
+        self.failures.push((node, failure));
+    }
+
+    fn finish(self) -> Result<Value, JobError> {
+        let output = Value::Object(self.by_node);
+        if self.failures.is_empty() {
+            return Ok(output);
+        }
+        let texts = self.failures.iter().map(|(node, it)| format!("node {node}: {}", it.error));
+        let text = Vec::from_iter(texts).join("; ");
+        let has = |outcome: &Outcome| self.failures.iter().any(|(_, it)| it.outcome == *outcome);
+        let worst =
+            [Outcome::Indeterminate, Outcome::Cancelled, Outcome::Timeout].into_iter().find(has);
+        Err(JobError::Partly { outcome: worst.unwrap_or(Outcome::Failed), text, output })
+    }
+}
+
+/// Chooses the nodes once, because a new master must go on with the same ones.
+async fn choose_scope(run: &Run, template: &Template) -> Result<RolloutScope, JobError> {
+    let state = run.state();
+    let name = name_param(run.params());
+    let choose = async {
+        let wanted = targets(&state, run.principal(), run.params())?.nodes;
+        let is_ready = |node: &u32| {
+            wanted.contains(node)
+                && run.cluster().node_state(*node) == MemberLiveness::Online
+                && !node_selector::is_suspended(run, *node)
+        };
+        let (nodes, left_out) =
+            nodes_matching_any(&state, &template.nodes).into_keys().partition(is_ready);
+        let digest = input_digest(&state, name, template);
+        Ok(RolloutScope { template: name.to_owned(), digest, nodes, left_out })
+    };
+    // State takes the recorded scope for a rollout's, which a dry run is not.
+    run.memoize_across_reruns(if run.is_action_dry_run() { "preview" } else { SCOPE_KEY }, choose)
+        .await
+}
+
+/// Returns the nodes that need an installation.
+async fn prepare_nodes(run: &Run, nodes: &[u32], results: &mut RolloutResults) -> Vec<u32> {
+    let is_dry_run = run.is_action_dry_run();
+    let step = if is_dry_run { RolloutStep::Diff } else { RolloutStep::Prepare };
+    let ends = join_all(nodes.iter().map(|node| run_step(run, *node, step, "prepare"))).await;
+    let mut pending = Vec::new();
+    for (node, ended) in nodes.iter().copied().zip(ends) {
+        match ended {
+            Err(failure) => results.fail(node, failure),
+            Ok(report) if is_dry_run => {
+                results.set_by_report(node, &report);
+                results.by_node[&node.to_string()]["diff"] = json!(report.diff);
+            }
+            Ok(report) if report.needs_install => pending.push(node),
+            Ok(report) => results.set_by_report(node, &report),
+        }
+    }
+    pending
+}
+
+async fn restore_nodes(run: &Run, changed: &[u32], results: &mut RolloutResults) {
+    let interrupted = results.failures.iter().filter(|(_, it)| it.is_interrupted && it.has_record);
+    let nodes = Vec::from_iter(changed.iter().copied().chain(interrupted.map(|(node, _)| *node)));
+    let restore = |node: &u32| run_step_with_retry(run, *node, RolloutStep::Restore, "restore");
+    for (node, ended) in nodes.iter().copied().zip(join_all(nodes.iter().map(restore)).await) {
+        match ended {
+            Ok(_) if changed.contains(&node) => results.set(node, "restored"),
+            Ok(_) => {}
+            Err(failure) => {
+                let error = format!("its old files may not be in use: {}", failure.error);
+                results.fail(node, StepFailure { error, ..failure });
+            }
+        }
+    }
+}
+
+async fn template_apply(run: Run) -> Result<Value, JobError> {
+    let template = named_template(&run.state(), run.params())?;
+    let scope = choose_scope(&run, &template).await?;
+    let mut results = RolloutResults::default();
+    scope.nodes.iter().chain(&scope.left_out).for_each(|node| results.set(*node, "not_run"));
+    let pending = prepare_nodes(&run, &scope.nodes, &mut results).await;
+    if !results.failures.is_empty() {
+        return results.finish();
+    }
+    let mut changed = Vec::new();
+    for batch in pending.chunks(template.batch.max(1)) {
+        run.report_progress(changed.len(), pending.len(), &format_nodes(batch));
+        let ends = join_all(
+            batch
+                .iter()
+                .map(|node| run_step_with_retry(&run, *node, RolloutStep::Install, "install")),
+        )
+        .await;
+        for (node, ended) in batch.iter().copied().zip(ends) {
+            match ended {
+                Err(failure) => results.fail(node, failure),
+                Ok(report) => {
+                    results.set_by_report(node, &report);
+                    changed.extend(report.is_changed.then_some(node));
+                }
+            }
+        }
+        if !results.failures.is_empty() {
+            restore_nodes(&run, &changed, &mut results).await;
+            break;
+        }
+    }
+    results.finish()
+}

@@ -1,0 +1,202 @@
+//! `template_set` and `template_remove`.
+
+use super::{NAME, name_param, named_template};
+use crate::error::check_param_range;
+use crate::node_selector::{self, NODES_HELP};
+use crate::{Job, JobError, Run, plugin_declarations};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::templates::{SECTION, Template, TemplateFile, all_templates};
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::{Kind, RpcError};
+
+const FILES_MAX: usize = 16;
+const TEXT_BYTES_MAX: usize = 60 << 10;
+const COMPILER_STACK_BYTES: usize = 256 << 20;
+const READABLE_SECTIONS: [&str; 3] = ["app", "nodes", "devices"];
+
+const MODIFY: JobDeclaration = JobDeclaration {
+    kind: Kind::Modify,
+    locks: |_, _| vec![JobPathLock::write(SECTION)],
+    ..super::READ
+};
+
+pub(crate) static SET: Job = Job {
+    declaration: JobDeclaration {
+        name: "template_set",
+        summary: "Create or replace a template, from which nodes render files",
+        description: "`tiebeam template set FILE` runs this job. A text is Jinja, and sees `node` \
+            and what `reads` names. Paths and commands may have `{node}`, the node's name. The \
+            commands run under the node settings `exec`, for 60 s each, and the files must lie \
+            below `files.allow`. Returns the diff.",
+        params: &[
+            NAME,
+            Param::mandatory(
+                "files",
+                ParamType::Dict,
+                "`{PATH: {text, owner, group, mode}}`; only `text` is required",
+            )
+            .with_string_only_pointers(&[""]),
+            Param::optional("reads", ParamType::Lines, "paths below app, nodes or devices"),
+            Param::optional("nodes", ParamType::Nodes, NODES_HELP),
+            Param::optional(
+                "check",
+                ParamType::Texts,
+                "a command that tests the files; `{staged}` is the one new file before its rename",
+            ),
+            Param::optional(
+                "reload",
+                ParamType::Texts,
+                "a command that makes the service read them",
+            ),
+            Param::optional("verify", ParamType::Texts, "a command that tests the service"),
+            Param::optional(
+                "user",
+                ParamType::Name,
+                "the system user for the commands (default: the first of `exec.users`)",
+            ),
+            Param::optional("batch", ParamType::Int, "how many nodes change at once (default: 1)"),
+            Param::optional(
+                "auto",
+                ParamType::Bool,
+                "roll out after each change of the values (default: true)",
+            ),
+        ],
+        examples: &[
+            r#"{"name": "motd", "files": {"/etc/motd": {"text": "This is {{ node.name }}."}}}"#,
+        ],
+        precheck: |params| parse_template(params).map(drop),
+        state_check: |state, _, params| check_template(state, params),
+        ..MODIFY
+    },
+    run: |run| Box::pin(async move { template_set(&run) }),
+};
+
+pub(crate) static REMOVE: Job = Job {
+    declaration: JobDeclaration {
+        name: "template_remove",
+        summary: "Remove a template",
+        description: "Its files stay on the nodes.",
+        params: &[NAME],
+        examples: &[r#"{"name": "motd"}"#],
+        state_check: |state, _, params| named_template(state, params).map(drop),
+        ..MODIFY
+    },
+    run: |run| {
+        let removed = run.remove_config(&path(&[SECTION, name_param(run.params())]));
+        Box::pin(async { removed.map(|()| Value::Null) })
+    },
+};
+
+fn parse_file(path: &str, given: &Value) -> Result<TemplateFile, String> {
+    let is_plain =
+        |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
+    if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
+        return Err("give an absolute path without `.` and `..`".to_owned());
+    }
+    let file = TemplateFile::deserialize(given)
+        .map_err(|_| "give `text`, and perhaps `owner`, `group` and `mode`, each as a string")?;
+    if file.mode.is_some() && file.mode_bits().is_none() {
+        return Err("`mode` is octal, from \"0000\" to \"0777\"".to_owned());
+    }
+    if file.text.len() > TEXT_BYTES_MAX {
+        return Err("a text may have 60 KiB; put a larger file into a bucket".to_owned());
+    }
+    Ok(file)
+}
+
+/// Compiles the texts on a thread of its own, because a long expression needs a deep stack.
+fn check_syntax(template: &Template) -> Result<(), RpcError> {
+    let compile = |(path, file): (&String, &TemplateFile)| {
+        minijinja::Environment::new().template_from_str(&file.text).map(drop).map_err(|error| {
+            let line = error.line().unwrap_or(1);
+            format!("{path}: line {line}: {}", error.detail().unwrap_or("syntax error"))
+        })
+    };
+    let compiled = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
+        thread.spawn_scoped(scope, || template.files.iter().try_for_each(compile)).ok()?.join().ok()
+    });
+    let compiled = compiled.unwrap_or_else(|| Err("the texts cannot be compiled".to_owned()));
+    compiled.map_err(|why| RpcError::invalid("files", why))
+}
+
+fn parse_files(params: &Params) -> Result<BTreeMap<String, TemplateFile>, RpcError> {
+    let given = params.get("files").and_then(Value::as_object);
+    let given = given.filter(|files| (1..=FILES_MAX).contains(&files.len()));
+    let parse = |(path, file): (&String, &Value)| match parse_file(path, file) {
+        Ok(file) => Ok((path.clone(), file)),
+        Err(why) => Err(RpcError::invalid("files", format!("{}: {why}", path.escape_debug()))),
+    };
+    given
+        .ok_or_else(|| RpcError::invalid("files", "give 1 to 16 files"))?
+        .iter()
+        .map(parse)
+        .collect()
+}
+
+fn parse_template(params: &Params) -> Result<Template, RpcError> {
+    check_param_range(params, "batch", 1..=1000)?;
+    let list = |name: &str| params.get(name).and_then(|it| Vec::<String>::deserialize(it).ok());
+    let parse_read = |text: String| {
+        let path =
+            ConfigPath::parse(&text).ok().filter(|it| READABLE_SECTIONS.contains(&it.section()));
+        let path = path
+            .ok_or_else(|| RpcError::invalid("reads", "give paths below app, nodes or devices"))?;
+        Ok::<_, RpcError>(path.as_str().to_owned())
+    };
+    let template = Template {
+        nodes: list("nodes").unwrap_or_else(|| vec!["all".to_owned()]),
+        reads: list("reads").into_iter().flatten().map(parse_read).collect::<Result<_, _>>()?,
+        files: parse_files(params)?,
+        check: list("check").unwrap_or_default(),
+        reload: list("reload").unwrap_or_default(),
+        verify: list("verify").unwrap_or_default(),
+        user: params.get("user").and_then(Value::as_str).map(str::to_owned),
+        batch: params.get("batch").and_then(Value::as_u64).map_or(1, |batch| batch as usize),
+        auto: params.get("auto") != Some(&Value::Bool(false)),
+    };
+    if template.files.len() > 1 && template.check.iter().any(|word| word.contains("{staged}")) {
+        return Err(RpcError::invalid("check", "`{staged}` needs a template with one file"));
+    }
+    Ok(template)
+}
+
+/// The checks that only an authorized caller may cause. Two templates may have the same path only
+/// on different nodes.
+fn check_template(state: &State, params: &Params) -> Result<(), RpcError> {
+    let template = parse_template(params)?;
+    check_syntax(&template)?;
+    let nodes = node_selector::node_targets(state, params, "nodes")?.nodes;
+    for (name, other) in all_templates(&state.config) {
+        let others = node_selector::nodes_matching_any(state, &other.nodes);
+        let shares_node = nodes.iter().any(|node| others.contains_key(node));
+        let shared = template.files.keys().find(|path| other.files.contains_key(*path));
+        if let Some(path) = shared.filter(|_| shares_node && name != name_param(params)) {
+            return Err(RpcError::invalid(
+                "files",
+                format!("{path} belongs to the template {name}"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn template_set(run: &Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let name = name_param(run.params());
+    run.last_change_revision(&path(&[SECTION]));
+    check_template(&state, run.params())?;
+    let template = parse_template(run.params())?;
+    for plugin in tiebeam_core::plugins::plugin_names(&state.config) {
+        let jobs = plugin_declarations::jobs_of(&state.config, &plugin).iter();
+        let specs = jobs.filter_map(|job| job.declaration.plugin).map(|job| (&job.name, &job.spec));
+        plugin_declarations::warn_of_template_writers(run, &plugin, specs, (name, &template));
+    }
+    run.set_config(&path(&[SECTION, name]), json!(template))?;
+    Ok(json!(run.config_changes()))
+}

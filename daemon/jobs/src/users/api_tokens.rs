@@ -1,0 +1,225 @@
+//! `token_create`, `token_list` and `token_revoke`.
+
+use crate::error::check_param_range;
+use crate::{Job, JobError, Run, users};
+use serde_json::{Value, json};
+use tiebeam_core::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{State, feature_level, general_settings};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+const TOKENS_PER_USER_MAX: usize = 100;
+const DEFAULT_TTL_S: u64 = 90 * 86_400;
+const TTL_S_MAX: i64 = 315_360_000;
+
+const USER: Param =
+    Param::optional("username", ParamType::UserName, "the token's user (default: the caller)");
+const NAME: Param = Param::mandatory("name", ParamType::Name, "the token's name, such as ci");
+
+/// Users manage their own tokens, and administrators all.
+const BASE: JobDeclaration = JobDeclaration {
+    group: "users",
+    users: &[],
+    groups: &[],
+    everyone: true,
+    since_level: feature_level::API_TOKENS,
+    locks: |_, _| vec![JobPathLock::write("tokens")],
+    ..JobDeclaration::MODIFY
+};
+
+pub(crate) static CREATE: Job = Job {
+    declaration: JobDeclaration {
+        name: "token_create",
+        summary: "Create an API token, with which a program logs in as a user",
+        description: "Returns `{id, name, user, issuer, expires, last_used, token}`. The token is \
+            shown only to you, for 10 minutes, and only its hash is stored. It has the user's \
+            rights, but cannot create tokens, set passwords or open the console. Only exaadm \
+            may name another user.",
+        params: &[
+            NAME,
+            USER,
+            Param::optional(
+                "ttl_s",
+                ParamType::Int,
+                "seconds for which it is valid, or 0 for ever (default: 90 days)",
+            ),
+        ],
+        examples: &[r#"{"username": "alice", "name": "ci", "ttl_s": 86400}"#],
+        precheck: |params| check_param_range(params, "ttl_s", 0..=TTL_S_MAX),
+        state_check: |state, caller, params| check_new_token(state, caller, params).map(drop),
+        ..BASE
+    },
+    run: |run| Box::pin(async move { token_create(&run) }),
+};
+
+pub(crate) static LIST: Job = Job {
+    declaration: JobDeclaration {
+        name: "token_list",
+        kind: tiebeam_proto::Kind::Read,
+        summary: "List the API tokens that are valid",
+        description: "Returns `[{id, name, user, issuer, expires, last_used}]`. `last_used` is \
+            noted once an hour. Users outside exaadm see only their own tokens.",
+        locks: JobDeclaration::READ.locks,
+        ..BASE
+    },
+    run: |run| Box::pin(async move { Ok(token_list(&run)) }),
+};
+
+pub(crate) static REVOKE: Job = Job {
+    declaration: JobDeclaration {
+        name: "token_revoke",
+        summary: "Revoke an API token",
+        description: "Every node refuses the token from then on, and ends its open connections.",
+        params: &[NAME, USER],
+        examples: &[r#"{"username": "alice", "name": "ci"}"#],
+        state_check: |state, caller, params| token_to_revoke(state, caller, params).map(drop),
+        ..BASE
+    },
+    run: |run| Box::pin(async move { token_revoke(&run) }),
+};
+
+/// Whether a call would give somebody a new way to log in, which an API token may not do.
+pub fn changes_credentials(job: &str, params: &Params) -> bool {
+    match job {
+        "token_create" | "user_passwd" => true,
+        "user_create" | "user_modify" => params.contains_key("password"),
+        "schedule_add" => {
+            let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
+            let given = params.get("params").and_then(Value::as_object);
+            scheduled != job && changes_credentials(scheduled, given.unwrap_or(&Params::new()))
+        }
+        _ => false,
+    }
+}
+
+fn name_param(params: &Params) -> &str {
+    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The user whose token the call is about.
+fn owner<'a>(state: &State, caller: &'a str, params: &'a Params) -> Result<&'a str, RpcError> {
+    let user = params.get(USER.name).and_then(Value::as_str).unwrap_or(caller);
+    if user != caller && !state.may_issue_permits(caller) {
+        let text = "only root and exaadm manage the tokens of other users";
+        return Err(RpcError::new(ErrorCode::Forbidden, text).field(USER.name));
+    }
+    Ok(user)
+}
+
+fn valid_tokens<'a>(
+    state: &'a State,
+    caller: CallingUserAndTime<'_>,
+) -> impl Iterator<Item = (&'a str, &'a ApiToken)> + use<'a> {
+    let now = caller.now;
+    state.api_tokens.iter().filter(move |(_, it)| it.is_valid(now)).map(|(id, it)| (&**id, it))
+}
+
+/// Returns the token's lifetime in seconds, where 0 is for ever.
+fn check_new_token(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<u64, RpcError> {
+    let user = owner(state, caller.user, params)?;
+    if !state.is_user_enabled(user) {
+        return Err(RpcError::invalid(
+            USER.name,
+            "name a user with `login_enabled`; see user_list",
+        ));
+    }
+    let own = Vec::from_iter(valid_tokens(state, caller).filter(|(_, token)| token.user == user));
+    if own.iter().any(|(_, token)| token.name == name_param(params)) {
+        return Err(RpcError::invalid(
+            NAME.name,
+            "the user has a token of that name; give another",
+        ));
+    }
+    if own.len() >= TOKENS_PER_USER_MAX {
+        return Err(RpcError::invalid(USER.name, "the user has 100 tokens; revoke some"));
+    }
+    let limit_s = general_settings::integer_setting(&state.config, "login", "token_ttl_s_max");
+    match params.get("ttl_s").and_then(Value::as_u64) {
+        given if limit_s == 0 => Ok(given.unwrap_or(DEFAULT_TTL_S)),
+        None => Ok(DEFAULT_TTL_S.min(limit_s)),
+        Some(given) if (1..=limit_s).contains(&given) => Ok(given),
+        Some(_) => {
+            let text = format!("give 1 to {limit_s}, as the setting login.token_ttl_s_max says");
+            Err(RpcError::invalid("ttl_s", text))
+        }
+    }
+}
+
+fn describe((id, token): (&str, &ApiToken)) -> Value {
+    let ApiToken { name, user, issuer, until, last_used, .. } = token;
+    json!({
+        "id": id, "name": name, "user": user, "issuer": issuer,
+        "expires": until, "last_used": last_used,
+    })
+}
+
+fn token_create(run: &Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let ttl_s = check_new_token(&state, run.principal(), run.params())?;
+    let user = owner(&state, run.caller(), run.params())?;
+    users::forbid_others_changing_root(run, user)?;
+    // The read makes the plan stale if the account is disabled or replaced meanwhile.
+    run.last_change_revision(&users::user_path(user));
+    let id: String =
+        run.secrets().derive("api token id", "").hash.chars().take(ID_DIGITS).collect();
+    let created = run.clock().now();
+    let lasts_us = (ttl_s > 0).then_some(ttl_s * 1_000_000);
+    let token = ApiToken {
+        user: user.to_owned(),
+        name: name_param(run.params()).to_owned(),
+        issuer: run.caller().to_owned(),
+        hash: run.derive_templated_secret("token", "api token", &id, &format!("{PREFIX}{id}_{{}}")),
+        created,
+        expires_us: lasts_us,
+        until: lasts_us.map(|lasts_us| Time(created.0.saturating_add_unsigned(lasts_us))),
+        last_used: None,
+    };
+    let mut output = describe((&id, &token));
+    output["token"] = json!({"secret": "withheld"});
+    run.add_state_write(PlannedStateWrite::ApiToken { id, token: Box::new(token) });
+    Ok(output)
+}
+
+fn token_list(run: &Run) -> Value {
+    let state = run.state();
+    let sees_all = state.may_issue_permits(run.caller());
+    let mut tokens = Vec::from_iter(valid_tokens(&state, run.principal()));
+    tokens.retain(|(_, token)| sees_all || token.user == run.caller());
+    tokens.sort_by_key(|(_, token)| (&token.user, &token.name));
+    tokens.into_iter().map(describe).collect()
+}
+
+fn token_to_revoke<'a>(
+    state: &'a State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<(&'a str, &'a ApiToken), RpcError> {
+    let user = owner(state, caller.user, params)?;
+    let name = name_param(params);
+    // A token that has expired only by a wrong clock would work again, so it counts too.
+    let own = || state.api_tokens.iter().filter(|(_, token)| token.user == user);
+    let names = own().map(|(_, token)| token.name.as_str());
+    let named = own().filter(|(_, token)| token.name == name);
+    let found =
+        named.max_by_key(|(_, token)| token.is_valid(caller.now)).map(|(id, it)| (&**id, it));
+    found.ok_or_else(|| RpcError::no_such(NAME.name, "token", name, names))
+}
+
+fn token_revoke(run: &Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let (id, token) = token_to_revoke(&state, run.principal(), run.params())?;
+    let schedules = state.config.get_by_segments(&[tiebeam_core::schedules::SECTION]);
+    let mut schedules = schedules.and_then(|it| it.as_map()).into_iter().flat_map(|it| it.iter());
+    if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
+        run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
+    }
+    run.add_state_write(PlannedStateWrite::ApiTokenRevoke { id: id.to_owned() });
+    Ok(describe((id, token)))
+}

@@ -1,0 +1,43 @@
+//! Logins with a token of `token_create`.
+
+use super::login_throttle::SourceNetwork;
+use super::{AccessAuditEventKind, AuthenticatedLogin, Authenticator, LoginDenied, new_login};
+use crate::local::keys::hash_one_time_secret;
+use std::time::Instant;
+use subtle::ConstantTimeEq;
+use tiebeamd_front::service_trait::AuthMethod;
+
+impl Authenticator {
+    pub(super) async fn login_by_api_token(
+        &self,
+        id: &str,
+        secret: &str,
+        source: &str,
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
+        let began = Instant::now();
+        let hash = hash_one_time_secret(secret);
+        let token = self.users.api_token(id);
+        let token = token.filter(|token| token.hash.as_bytes().ct_eq(hash.as_bytes()).into());
+        let account = token.as_ref().and_then(|token| self.users.account_by_name(&token.user));
+        match (token, account) {
+            (Some(token), Some(account)) if account.enabled && token.is_valid(self.users.now()) => {
+                let via = AuthMethod::ApiToken { id: id.to_owned(), name: token.name };
+                self.audit_login_once(&account, &via, source);
+                let mut login = new_login(account, via);
+                login.caller.expires_us = token.expires_us;
+                Ok(login)
+            }
+            (_, account) => {
+                let user = account.map(|account| account.name).unwrap_or_default();
+                let object = format!("token {id}");
+                self.record_audit_event(
+                    AccessAuditEventKind::LoginFailed,
+                    &user,
+                    source,
+                    Some(&object),
+                );
+                Err(self.delay_rejection("", &SourceNetwork::from_source(source), began).await)
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! `config_get` with `reveal`: puts the secrets below `app` into the answer of `job_exec`.
+//!
+//! The job itself and its record have only commitments, so no secret reaches the log or a file.
+
+use super::caller_name;
+use crate::engine::Engine;
+use crate::engine::config_read_right::check_config_read;
+use crate::engine::config_secrets::open_all_secrets;
+use crate::pipeline::submit::format_request_source;
+use serde_json::Value;
+use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::{ConfigPath, feature_level};
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeamd_front::service_trait::RpcCallContext;
+
+fn wants_secrets(job: &str, kwargs: &JobCallOptions) -> bool {
+    job == "config_get" && kwargs.params.get("reveal") == Some(&Value::Bool(true))
+}
+
+pub(super) fn refuse_in_job_start(job: &str, kwargs: &JobCallOptions) -> Result<(), RpcError> {
+    match wants_secrets(job, kwargs) {
+        true => Err(RpcError::invalid("reveal", "only job_exec returns secrets")),
+        false => Ok(()),
+    }
+}
+
+/// The path whose secrets a call of `job_exec` asks for. Admission refuses a bad path.
+pub(super) fn requested_path(
+    job: &str,
+    kwargs: &JobCallOptions,
+) -> Result<Option<ConfigPath>, RpcError> {
+    if !wants_secrets(job, kwargs) {
+        return Ok(None);
+    }
+    if kwargs.volatile || kwargs.dry_run || kwargs.not_before.is_some() {
+        return Err(RpcError::invalid(
+            "reveal",
+            "it cannot go with volatile, dry_run or not_before",
+        ));
+    }
+    let path = kwargs.params.get("path").and_then(Value::as_str).unwrap_or_default();
+    Ok(ConfigPath::parse(path).ok())
+}
+
+/// Replaces each commitment in `shown` by the sealed secret that `current` has for it.
+/// Returns `None` if one of them has changed.
+fn restore_sealed_values(shown: &mut Value, current: Option<&ConfigNode>) -> Option<()> {
+    let is_commitment = |members: &serde_json::Map<String, Value>| {
+        let digest = members.get("secret").and_then(Value::as_str);
+        members.len() == 1 && digest.is_some_and(|digest| digest.starts_with("sha256:"))
+    };
+    let Value::Object(members) = shown else { return Some(()) };
+    if is_commitment(members) {
+        *shown = current.filter(|node| node.to_redacted_value() == *shown)?.to_sealed_value();
+        return Some(());
+    }
+    members.iter_mut().try_for_each(|(name, member)| {
+        restore_sealed_values(
+            member,
+            current.and_then(|node| node.as_map()?.get(name)).map(|it| &**it),
+        )
+    })
+}
+
+pub(super) async fn reveal_secrets(
+    engine: &Engine,
+    call: &RpcCallContext,
+    path: &ConfigPath,
+    output: &mut Value,
+) -> Result<(), RpcError> {
+    let user = caller_name(call);
+    let state = engine.applied.state();
+    if state.feature_level < feature_level::API_TOKENS {
+        return Err(RpcError::not_in_this_version("reveal"));
+    }
+    check_config_read(engine, user, path, true)?;
+    let (at, shown) = match path.section() {
+        "app" => (path.clone(), output),
+        _ if path.is_root() => (path.child("app"), &mut output["app"]),
+        _ => return Err(RpcError::invalid("reveal", "only secrets below `app` can be read")),
+    };
+    let changed = || RpcError::new(ErrorCode::Conflict, "a secret has just changed; call again");
+    restore_sealed_values(shown, state.config.get(&at).map(|node| &**node)).ok_or_else(changed)?;
+    let mut opened = Vec::new();
+    let lacks_key =
+        || RpcError::new(ErrorCode::TooBusy, "this node has yet to fetch the cluster key");
+    let sealed = shown.clone();
+    open_all_secrets(engine, shown, &mut opened).ok_or_else(lacks_key)?;
+    if *shown != sealed {
+        engine.auth.audit_secret_read(user, &format_request_source(call.source), at.as_str()).await;
+    }
+    Ok(())
+}

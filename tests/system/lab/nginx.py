@@ -1,0 +1,99 @@
+"""Debian's nginx beside each node of a cluster, and a template for its site."""
+
+import contextlib
+import os
+import signal
+import subprocess
+
+import httpx
+
+from .cluster import PATIENCE, Cluster, lacking, need, wait_for
+
+MAIN = """daemon off; pid {root}/nginx.pid; error_log {root}/error.log; events {{}}
+http {{ access_log off; include {root}/conf.d/*.conf; }}
+"""
+SITE = """server {
+    listen {{ node.address | split(":") | first }}:{{ app.web.port }};
+    location / { return {{ app.web.status[node.name] | default(200) }} "{{ app.web.text }}"; }
+}
+"""
+# A reload returns before the new workers run, so this waits for the text in the file.
+VERIFY = r"""address=$(sed -n 's/ *listen \(.*\);/\1/p' "$0"); text=$(cut -sd'"' -f2 "$0")
+for _ in $(seq 500); do
+    [ "$(curl -s --noproxy '*' "$address")" = "$text" ] && exec curl -fsSo /dev/null --noproxy '*' \
+        "$address"
+    sleep 0.01
+done
+exit 1"""
+
+
+def allow_templates(node, *programs):
+    if os.geteuid():
+        lacking("root, who runs the commands of templates")
+    (node.folder / "etc/conf.d").mkdir(parents=True)
+    node.settings |= {
+        "exec.enabled": True,
+        "exec.users": "root",
+        "files.allow": node.folder / "etc",
+    }
+    node.settings["exec.allow"] = ",".join(["/bin/sh", *programs])
+
+
+def site_file(node):
+    return node.folder / "etc/conf.d/site.conf"
+
+
+def template(cluster):
+    root = f"{cluster.folder}/{{node}}/etc"
+    nginx = [need("nginx"), "-c", f"{root}/nginx.conf", "-e", "stderr"]
+    return {
+        "name": "nginx",
+        "reads": ["app/web"],
+        "files": {f"{root}/conf.d/site.conf": {"text": SITE}},
+        "check": [*nginx, "-qt"],
+        "reload": [*nginx, "-s", "reload"],
+        "verify": ["/bin/sh", "-c", VERIFY, f"{root}/conf.d/site.conf"],
+    }
+
+
+def served(node, port):
+    """The text of a successful answer, or None."""
+    with contextlib.suppress(httpx.TransportError):
+        answer = httpx.get(f"http://{node.host}:{port}/", trust_env=False, verify=False)
+        return answer.text if answer.is_success else None
+    return None
+
+
+def last_rollout(cluster, name="nginx"):
+    return next(row for row in cluster.output("template_list") if row["name"] == name)["last"]
+
+
+def rollout_after(cluster, action, name="nginx"):
+    """Runs `action`, and returns the result of the rollout that it causes."""
+    before = last_rollout(cluster, name) if name in str(cluster.output("template_list")) else None
+    action()
+    last = wait_for("a rollout", lambda: (now := last_rollout(cluster, name)) != before and now)
+    return cluster.result(last["job"])
+
+
+def results(rollout):
+    return [node["result"] for node in rollout.output.values()]
+
+
+@contextlib.contextmanager
+def open_web_cluster(folder):
+    """Three nodes whose servers answer `one` on port 8000."""
+    cluster = Cluster(folder, 3)
+    with contextlib.ExitStack() as stack:
+        for node in cluster.nodes:
+            allow_templates(node, need("nginx"))
+            root = node.folder / "etc"
+            (root / "nginx.conf").write_text(MAIN.format(root=root))
+            server = subprocess.Popen([need("nginx"), "-c", root / "nginx.conf", "-e", "stderr"])
+            stack.callback(server.wait, PATIENCE)
+            stack.callback(server.send_signal, signal.SIGTERM)
+            wait_for("nginx runs", (root / "nginx.pid").exists)
+        stack.enter_context(cluster)
+        cluster.client.config_set("app/web", {"port": 8000, "text": "one", "status": {}})
+        rollout_after(cluster, lambda: cluster.output("template_set", template(cluster))).check()
+        yield cluster

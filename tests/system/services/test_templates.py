@@ -1,0 +1,222 @@
+"""Rollouts through kills, cancels and a firewall; their secrets; and what a node refuses."""
+
+import contextlib
+import json
+import secrets
+import stat
+
+import pytest
+import tiebeam
+
+from lab.cluster import Cluster, need, wait_for
+from lab.network import private_network
+from lab.nginx import allow_templates, results, rollout_after
+
+POINTS = ["recorded", "staged", "renamed", "checked", "reloaded", "finished"]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory.mktemp("c"), 3)
+    for node in cluster.nodes:
+        allow_templates(node)
+    with cluster:
+        yield cluster
+
+
+def set_pair(cluster, name, text="{{ app.value }}", **more):
+    """A template with two files, whose `reload` copies them to the file `NAME.loaded`."""
+    base = f"{cluster.folder}/{{node}}/etc/{name}"
+    files = {f"{base}.{ending}": {"text": text} for ending in "ab"}
+    reload = ["/bin/sh", "-c", f"cat {base}.a {base}.b >{base}.loaded"]
+    spec = {"name": name, "files": files, "reads": ["app"], "reload": reload, "auto": False}
+    cluster.output("template_set", spec | more)
+
+
+def content(node, name):
+    return (node.folder / "etc" / name).read_text()
+
+
+def apply(cluster, name, value, **params):
+    cluster.client.config_set("app/value", value)
+    return cluster.exec("template_apply", name=name, **params)
+
+
+@pytest.mark.parametrize("point", POINTS)
+def test_a_kill_leaves_whole_files_and_the_reload_follows(cluster, point):
+    node = cluster.nodes[2]
+    set_pair(cluster, point, nodes=node.name)
+    apply(cluster, point, "old").check()
+    node.environment["TIEBEAM_CRASH_AT"] = f"render.{point}"
+    node.restart()
+    killed = apply(cluster, point, "new")
+    after_kill = [content(node, f"{point}.{ending}") for ending in ("a", "b", "loaded")]
+    del node.environment["TIEBEAM_CRASH_AT"]
+    node.restart()
+    commands = cluster.client.info(killed.job_id)["commands"]
+    assert [command["status"] for command in commands if command["name"] == "install-n13"] == [-9]
+    first, second, loaded = after_kill
+    assert first == second == ("new" if killed.ok else "old") and loaded == first + second
+    apply(cluster, point, "new").check()
+    print(f"render.{point}: {killed.name} {after_kill}; then {content(node, point + '.loaded')}")
+    assert content(node, f"{point}.loaded") == "newnew"
+    assert not list((node.folder / "etc").glob(".*"))
+
+
+def start_held_rollout(cluster, name):
+    """Starts a rollout that has changed n11, and waits in `check` on n12 for the returned file."""
+    gate, mark = cluster.folder / f"{name}.gate", cluster.folder / f"{name}.mark"
+    script = f"[ {{node}} != n12 ] || until [ -e {gate} ]; do touch {mark}; sleep 0.05; done"
+    gate.touch()
+    set_pair(cluster, name, check=["/bin/sh", "-c", script])
+    apply(cluster, name, "old").check()
+    gate.unlink()
+    cluster.client.config_set("app/value", "new")
+    job = cluster.start("template_apply", name=name)
+    wait_for("n12 is in its check", mark.exists)
+    return job, gate
+
+
+def test_a_power_cut_between_rename_and_reload_is_followed_by_the_reload(cluster):
+    node = cluster.nodes[1]
+    cluster.output("master_change", nids=node.id)
+    job, gate = start_held_rollout(cluster, "power")
+    node.kill9()
+    node.kill_commands()
+    assert (content(node, "power.a"), content(node, "power.loaded")) == ("new", "oldold")
+    gate.touch()
+    node.start()
+    assert results(cluster.result(job).check()) == ["changed"] * 3
+    assert [content(each, "power.loaded") for each in cluster.nodes] == ["newnew"] * 3
+    assert not cluster.output("lock_list")
+
+
+def test_a_cancel_restores_every_node(cluster):
+    job, _ = start_held_rollout(cluster, "cancel")
+    cluster.client.cancel(job)
+    ended = cluster.result(job)
+    assert (ended.name, results(ended)) == ("CANCELLED", ["restored", "failed", "not_run"])
+    for node in cluster.nodes:
+        assert (content(node, "cancel.a"), content(node, "cancel.loaded")) == ("old", "oldold")
+
+
+def test_a_process_that_the_reload_starts_stays(cluster):
+    gate, mark = cluster.folder / "service.gate", cluster.folder / "service.mark"
+    service = f"timeout 90 sh -c 'until [ -e {gate} ]; do sleep 0.1; done; touch {mark}'"
+    set_pair(cluster, "stay", nodes=11, reload=["/bin/sh", "-c", f"{service} >/dev/null 2>&1 &"])
+    apply(cluster, "stay", "x").check()
+    gate.touch()
+    wait_for("the service is there", mark.exists)
+
+
+def test_a_dry_run_shows_the_diff_and_writes_nothing(cluster):
+    set_pair(cluster, "dry", "{{ app.value }} on {{ node.name }}\n")
+    apply(cluster, "dry", "old").check()
+    cluster.client.config_set("app/value", "new")
+    planned = cluster.client.exec("template_apply", {"name": "dry"}, dry_run=True)
+    assert "-old on n12\n+new on n12\n" in planned.output["12"]["diff"]
+    assert content(cluster.nodes[1], "dry.a") == "old on n12\n"
+
+
+def test_a_secret_reaches_only_its_file(cluster):
+    secret, node = secrets.token_hex(12), cluster.nodes[0]
+    cluster.output("config_schema_set", path="app/key", schema={"secret": True})
+    cluster.client.config_set("app/key", secret)
+    path = node.folder / "etc/key"
+    spec = {"name": "key", "reads": ["app/key"], "nodes": 11, "auto": False}
+    spec["check"] = ["/bin/sh", "-c", 'cat "$0"', "{staged}"]
+    cluster.output(
+        "template_set", spec, files={str(path): {"text": "{{ app.key }}", "mode": "644"}}
+    )
+    assert "must not let others read" in cluster.exec("template_apply", name="key").description
+    cluster.output("template_set", spec, files={str(path): {"text": "{{ app.key }}"}})
+    planned = cluster.client.exec("template_apply", {"name": "key"}, dry_run=True)
+    assert "not for others to read" in planned.output["11"]["diff"]
+    job = cluster.exec("template_apply", name="key").check().job_id
+    assert (path.read_text(), stat.S_IMODE(path.stat().st_mode)) == (secret, 0o600)
+    assert "[secret]" in json.dumps(cluster.client.info(job))
+    holders = []
+    for found in cluster.folder.rglob("*"):
+        with contextlib.suppress(OSError):
+            holders += [found] if secret.encode() in found.read_bytes() else []
+    assert holders == [path]
+
+
+def test_a_node_refuses_what_it_does_not_allow(cluster):
+    node = cluster.nodes[0]
+    etc = node.folder / "etc"
+    (etc / "link").symlink_to(node.folder)
+    (etc / "foreign").write_text("by hand")
+    (etc / "alias").symlink_to(etc / "foreign")
+    for path, more, words in [
+        (node.folder / "outside", {}, "files.allow"),
+        (etc / "link/x", {}, "behind a link"),
+        (etc / "absent/x", {}, "No such file"),
+        (etc / "alias", {}, "a link"),
+        (etc / "foreign", {}, "exists with other content"),
+        (etc / "x", {"reload": ["/bin/true"]}, "exec.allow"),
+        (etc / "x", {"reload": ["/bin/sh"], "user": "nobody"}, "exec.users"),
+    ]:
+        files = {str(path): {"text": "x"}}
+        cluster.output("template_set", more, name="bad", files=files, nodes=11, auto=False)
+        ended = cluster.exec("template_apply", name="bad")
+        assert (ended.name, words in ended.description) == ("FAILED", True), ended
+    assert (etc / "foreign").read_text() == "by hand" and not (etc / "x").exists()
+    for params in [
+        {"files": {str(etc / "x"): {"text": "taken"}}},
+        {"files": {"relative": {"text": ""}}},
+        {"files": {f"{etc}/../x": {"text": ""}}},
+        {"files": {"/x": {"text": "", "mode": "rw"}}},
+        {"files": {"/x": {"text": ""}}, "reads": ["credentials"]},
+    ]:
+        with pytest.raises(tiebeam.InvalidParameter):
+            cluster.exec("template_set", params, name="other")
+
+
+UNBOUNDED = {
+    "list": "{{ range(99999) | list * 99999 | list }}",
+    "text": "{{ 'x' * 90000000 }}",
+    "expression": "{{ absent" + "+1" * 30_000 + " }}",
+}
+
+
+@pytest.mark.parametrize("text", UNBOUNDED.values(), ids=UNBOUNDED)
+def test_a_text_without_bounds_fails_the_job(cluster, text):
+    set_pair(cluster, "huge", text, nodes="n11")
+    assert cluster.exec("template_apply", name="huge").name == "FAILED"
+
+
+RULES = """table inet site {}
+flush table inet site
+table inet site {
+    chain input {
+        type filter hook input priority 0; policy {{ app.firewall.policy }};
+    }
+}
+"""
+
+
+def test_a_node_takes_back_a_firewall_rule_that_cuts_it_off(tmp_path):
+    with private_network() as network:
+        cluster = Cluster(tmp_path, 3)
+        for node in cluster.nodes:
+            network.attach(node)
+            allow_templates(node, need("nft"))
+        path = f"{tmp_path}/{{node}}/etc/site.nft"
+        spec = {"name": "firewall", "reads": ["app/firewall"], "files": {path: {"text": RULES}}}
+        spec |= {"check": [need("nft"), "-cf", "{staged}"], "reload": [need("nft"), "-f", path]}
+        with cluster:
+            cluster.client.config_set("app/firewall/policy", "accept")
+            rollout_after(cluster, lambda: cluster.output("template_set", spec), "firewall").check()
+            cluster.output("master_change", nids=12)
+            client, first = cluster.client, cluster.nodes[0]
+            rollout = rollout_after(
+                cluster, lambda: client.config_set("app/firewall/policy", "drop"), "firewall"
+            )
+            print(rollout.name, rollout.description, results(rollout))
+            assert results(rollout) == ["failed", "not_run", "not_run"]
+            assert "did not reach the other nodes" in rollout.description
+            commands = [command["name"] for command in client.info(rollout.job_id)["commands"]]
+            assert "restore-n11" not in commands
+            assert "policy accept" in content(first, "site.nft")
+            first.wait_ready()
