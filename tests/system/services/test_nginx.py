@@ -81,11 +81,13 @@ def test_a_failed_verify_on_the_second_node_restores_the_first(cluster):
 
 def test_a_failed_rollout_reverts_an_unconfirmed_change(cluster):
     change(cluster, "app/web/text", "good", confirm_within_s=3600).check()
+    good = cluster.client.config_log("app/web")[0]["job"]
     cluster.client.config_set("app/web/port", 0, confirm_within_s=3600)
     wait_for("the revert", lambda: cluster.client.config_get("app/web/port") == 8000)
     assert "has failed" in cluster.client.config_log("app/web")[0]["reason"]
     wait_for("no problem", lambda: "rollout" not in problems(cluster, cluster.master()))
     assert cluster.client.config_get("app/web/text") == "good"
+    cluster.output("config_confirm", job_id=good)
 
 
 def test_a_thousand_changes_end_in_the_last_value(cluster):

@@ -16,7 +16,7 @@ use tiebeam_proto::{Kind, RpcError};
 
 const FILES_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 60 << 10;
-const COMPILER_STACK_BYTES: usize = 256 << 20;
+const PARSER_STACK_BYTES: usize = 256 << 20;
 const READABLE_SECTIONS: [&str; 3] = ["app", "nodes", "devices"];
 
 const MODIFY: JobDeclaration = JobDeclaration {
@@ -109,20 +109,23 @@ fn parse_file(path: &str, given: &Value) -> Result<TemplateFile, String> {
     Ok(file)
 }
 
-/// Compiles the texts on a thread of its own, because a long expression needs a deep stack.
+/// Only parses the texts, because compiling evaluates constants and can take minutes. It uses a
+/// thread of its own, because a long expression needs a deep stack.
 fn check_syntax(template: &Template) -> Result<(), RpcError> {
-    let compile = |(path, file): (&String, &TemplateFile)| {
-        minijinja::Environment::new().template_from_str(&file.text).map(drop).map_err(|error| {
-            let line = error.line().unwrap_or(1);
-            format!("{path}: line {line}: {}", error.detail().unwrap_or("syntax error"))
-        })
+    let parse = |(path, file): (&String, &TemplateFile)| {
+        minijinja::machinery::parse(&file.text, path, Default::default()).map(drop).map_err(
+            |error| {
+                let line = error.line().unwrap_or(1);
+                format!("{path}: line {line}: {}", error.detail().unwrap_or("syntax error"))
+            },
+        )
     };
-    let compiled = std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        thread.spawn_scoped(scope, || template.files.iter().try_for_each(compile)).ok()?.join().ok()
+    let parsed = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
+        thread.spawn_scoped(scope, || template.files.iter().try_for_each(parse)).ok()?.join().ok()
     });
-    let compiled = compiled.unwrap_or_else(|| Err("the texts cannot be compiled".to_owned()));
-    compiled.map_err(|why| RpcError::invalid("files", why))
+    let parsed = parsed.unwrap_or_else(|| Err("the texts cannot be parsed".to_owned()));
+    parsed.map_err(|why| RpcError::invalid("files", why))
 }
 
 fn parse_files(params: &Params) -> Result<BTreeMap<String, TemplateFile>, RpcError> {
