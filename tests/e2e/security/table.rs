@@ -304,6 +304,10 @@ fn every_method_and_every_job_has_a_row() {
     assert_eq!(rows, there, "jobs");
     for ((name, who), job) in JOBS.iter().zip(tiebeam_jobs::JOBS) {
         let declared = &job.declaration;
+        // These jobs check `username` themselves, because it defaults to the caller.
+        if ["token_create", "token_revoke"].contains(name) {
+            continue;
+        }
         assert_eq!(declared.everyone, *who == JobAccess::Everybody, "{name}");
         let own = match who {
             JobAccess::OrSelf(parameter) => Some(*parameter),

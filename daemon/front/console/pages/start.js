@@ -155,7 +155,7 @@ class Form {
   }
 
   fields() {
-    const { properties, required, "x-order": order } = this.job.schema;
+    const { properties, required, allOf = [], "x-order": order } = this.job.schema;
     const [{ query }, invalidField] = [this.route, this.error?.data?.field];
     /** @param {string} name */
     const renderField = (name) =>
@@ -170,7 +170,10 @@ class Form {
     /** @type {string[]} */
     const all = order ?? Object.keys(properties);
     const withheld = all.filter((name) => query["-withheld"]?.split(",").includes(name));
-    const open = [...required, ...Object.keys(query), ...withheld, "password"];
+    /** @type {{anyOf: {required: string[]}[]}[]} */
+    const choices = allOf;
+    const alternatives = choices.flatMap(({ anyOf }) => anyOf.flatMap((one) => one.required));
+    const open = [...required, ...alternatives, ...Object.keys(query), ...withheld, "password"];
     const rest = all.filter((name, index) => index >= OPEN_FIELDS && !open.includes(name));
     const hint = `Not filled in, because secrets are not recorded: ${withheld.join(", ")}.`;
     return html`${withheld.length ? notice("doubtful", hint) : null}
