@@ -185,9 +185,6 @@ fn bad_input_names_its_field_and_changes_nothing() {
         ("cron", json!("@reboot")),
         ("cron", json!("")),
         ("name", json!("db:shop")),
-        ("job", json!("db_lst")),
-        ("job", json!("schedule_add")),
-        ("params", json!({"nonsense": 1})),
         ("start_within_s", json!(0)),
     ] {
         let mut params = hourly("a");
@@ -198,10 +195,18 @@ fn bad_input_names_its_field_and_changes_nothing() {
             (ErrorCode::InvalidParameter, Some(field))
         );
     }
-    let mut params = hourly("a");
-    params["zone"] = json!("Europe/Atlantis");
-    let record = site.call("admin", "schedule_add", json!({"params": params})).unwrap();
-    assert_ended(&record, Outcome::Failed, "no time zone \"Europe/Atlantis\"");
+    // These need State or the master, so here the job finds them.
+    for (field, value, words) in [
+        ("job", json!("db_lst"), "db_lst"),
+        ("job", json!("schedule_add"), "cannot add schedules"),
+        ("params", json!({"nonsense": 1}), "nonsense"),
+        ("zone", json!("Europe/Atlantis"), "no time zone \"Europe/Atlantis\""),
+    ] {
+        let mut params = hourly("a");
+        params[field] = value;
+        let record = site.call("admin", "schedule_add", json!({"params": params})).unwrap();
+        assert_ended(&record, Outcome::Failed, words);
+    }
     assert_eq!(site.state.revision, revision);
 }
 
