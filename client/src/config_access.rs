@@ -1,4 +1,4 @@
-//! What a service needs of the configuration: its secrets, and a wait for a change.
+//! Reads the secrets of the configuration, and waits for a change of a value.
 
 use crate::async_client::Client;
 use crate::error::Error;

@@ -1,4 +1,4 @@
-//! What a template's rollout asks of a node, and what the node reports.
+//! The steps of a template's rollout on a node, and the node's report.
 
 use serde::{Deserialize, Serialize};
 

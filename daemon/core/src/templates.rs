@@ -53,7 +53,7 @@ pub struct TemplateFile {
     pub mode: Option<String>,
 }
 
-/// What a rollout sets out to do.
+/// The inputs and nodes of one rollout, as chosen at its start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RolloutScope {
     pub template: String,

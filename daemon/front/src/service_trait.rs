@@ -84,7 +84,7 @@ impl AuthenticatedCaller {
         matches!(self.via, AuthMethod::ApiToken { .. })
     }
 
-    /// What a record shows in place of the header `Authorization`.
+    /// The text that a record shows in place of the header `Authorization`.
     pub fn authorization_for_record(&self, scheme: &str) -> String {
         match &self.via {
             AuthMethod::ApiToken { name, .. } => format!("{scheme} {} (token {name})", self.user),

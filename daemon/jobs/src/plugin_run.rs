@@ -28,7 +28,7 @@ fn chosen_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobErro
     Ok(nodes)
 }
 
-/// What a saved plan binds. A job that runs once may run on any of these nodes.
+/// The targets that a saved plan binds. A job that runs once may run on any of these nodes.
 pub(crate) fn targets(run: &Run, job: &InstalledPluginJob) -> Result<JobTargets, JobError> {
     let nodes = chosen_nodes(run, job)?.into_iter();
     let active = nodes.filter(|node| !node_selector::is_suspended(run, *node));

@@ -15,7 +15,7 @@ const RESERVED_NAMES: &str = "affinity approval bucket bucketfs cert clock clust
 const ADDED_PARAMS: [&str; 3] = ["nodes", "batch", "stop_after_failures"];
 const JOBS_MAX: usize = 64;
 
-/// What the check of a job needs to know about its program in the plug-in's folder.
+/// The facts about a program in the plug-in's folder that the check of its job needs.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct ProgramFile {

@@ -37,7 +37,7 @@ fn first_version() -> String {
     "1".to_owned()
 }
 
-/// What a plug-in's job may write.
+/// The kind of a plug-in's job, which limits its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -55,7 +55,7 @@ pub enum PluginJobKind {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PluginJob {
-    /// What the job may write.
+    /// The kind, which limits the job's writes.
     pub kind: PluginJobKind,
     /// One line for the list of jobs.
     pub summary: String,

@@ -10,7 +10,7 @@ use tiebeamd_store::durable_file::sync_folder_io;
 
 const READ_BYTES_MAX: u64 = 64 << 20;
 
-/// What must be equal for two versions of a file to be the same.
+/// Two versions of a file are the same if these facts are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileFacts {
     pub sha256: String,

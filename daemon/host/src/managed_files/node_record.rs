@@ -1,4 +1,4 @@
-//! What this node has written for a template, and how to take it back: `<data>/templates/NAME`.
+//! This node's record of a template's files and their previous versions: `<data>/templates/NAME`.
 
 use super::file_on_disk::{FileFacts, read_file};
 use serde::{Deserialize, Serialize};

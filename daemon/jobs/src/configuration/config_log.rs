@@ -126,7 +126,7 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     Ok(json!(lines))
 }
 
-/// What the holder of a permit sees of a revision. A reason may tell of the other paths.
+/// The part of a revision that a permit's holder sees. A reason may tell of the other paths.
 fn part_within(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
     let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
     if *changes != *record.change {

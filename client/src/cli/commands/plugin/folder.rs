@@ -11,7 +11,7 @@ use tiebeam_proto::plugin::{
     ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, MANIFEST_FILE, PluginManifest, ProgramFile,
 };
 
-/// What tools leave in a folder, and no program needs.
+/// The leftovers of tools, which no program needs.
 const SKIPPED_NAMES: [&str; 3] = [".git", "__pycache__", ".mypy_cache"];
 
 pub(super) struct PluginFolder {
