@@ -235,7 +235,7 @@ impl Client {
         wait: Option<Duration>,
     ) -> Result<Value, Error> {
         let mut is_generated = options.request_id.is_none();
-        let mut key = self.request_id_for(options).await;
+        let mut key = self.given_or_new_request_id(options).await;
         loop {
             let kwargs =
                 options.to_rpc_kwargs(params.clone(), &key, wait.map(|wait| wait.as_secs()));
@@ -465,7 +465,7 @@ impl Client {
         found
     }
 
-    async fn request_id_for(&self, options: &StartOptions) -> String {
+    async fn given_or_new_request_id(&self, options: &StartOptions) -> String {
         match &options.request_id {
             Some(key) => key.clone(),
             None if options.volatile => String::new(),

@@ -30,7 +30,7 @@ impl ClusterClockOffset {
     }
 
     /// Updates the offset from a response's `Date` header.
-    pub(crate) fn observe_date(&self, date: &str) {
+    pub(crate) fn sync_from_date_header(&self, date: &str) {
         if let Ok(server_time) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date) {
             let offset = server_time.as_millisecond().saturating_sub(local_wall_clock_ms());
             let offset = if offset.abs() <= NOISE_MS { 0 } else { offset };
@@ -61,9 +61,9 @@ mod tests {
     #[test]
     fn distant_date_is_used_and_invalid_date_ignored() {
         let clock = ClusterClockOffset::new();
-        clock.observe_date("yesterday");
+        clock.sync_from_date_header("yesterday");
         assert!(!clock.is_synced());
-        clock.observe_date("Fri, 20 Nov 2099 04:05:06 GMT");
+        clock.sync_from_date_header("Fri, 20 Nov 2099 04:05:06 GMT");
         assert!(clock.is_synced());
         let year_2099 = 4_098_830_706_000;
         assert!(clock.now_ms().abs_diff(year_2099) < 60_000);

@@ -34,14 +34,14 @@ const COPY_WAIT: Duration = Duration::from_secs(60);
 const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
 
 /// A request body that reads a file, and counts its bytes.
-struct FileBody {
+struct FileUploadBody {
     file: tokio::fs::File,
     /// `None` for a pipe.
     bytes: Option<u64>,
     sent: Arc<AtomicU64>,
 }
 
-impl Body for FileBody {
+impl Body for FileUploadBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -72,7 +72,7 @@ fn unreachable_error(node: &NodeAddress, source: impl Into<Source>) -> Error {
 
 impl Client {
     /// Sends a request for the file at `path`, and returns the response if its status is 200.
-    async fn request_file(
+    async fn send_bucket_file_request(
         &self,
         node: &NodeAddress,
         method: Method,
@@ -130,13 +130,13 @@ impl Client {
     async fn upload_to_node(
         &self,
         node: &NodeAddress,
-        body: FileBody,
+        body: FileUploadBody,
         to: &str,
         progress: &impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
         let counter = body.sent.clone();
         let bytes = body.bytes;
-        let mut response = pin!(self.request_file(node, Method::PUT, to, body.boxed()));
+        let mut response = pin!(self.send_bucket_file_request(node, Method::PUT, to, body.boxed()));
         let mut sent = 0;
         let mut moved_at = Instant::now();
         loop {
@@ -188,7 +188,7 @@ impl Client {
         let bytes = Some(metadata.len()).filter(|bytes| *bytes > 0);
         let progress = &progress;
         let attempt = |node: NodeAddress| async move {
-            let body = FileBody { file: open().await?, bytes, sent: Arc::default() };
+            let body = FileUploadBody { file: open().await?, bytes, sent: Arc::default() };
             self.upload_to_node(&node, body, to, progress).await
         };
         self.try_each_node(attempt).await
@@ -209,7 +209,7 @@ impl Client {
             self.caller.http_get(&node, "/health/live").await.map(|_| node)
         };
         let node = self.try_each_node(ping).await?;
-        let body = FileBody { file: from.into(), bytes: None, sent: Arc::default() };
+        let body = FileUploadBody { file: from.into(), bytes: None, sent: Arc::default() };
         self.upload_to_node(&node, body, to, &progress).await
     }
 
@@ -227,7 +227,8 @@ impl Client {
     ) -> Result<u64, Error> {
         let open = |node: NodeAddress| async move {
             self.caller.http_get(&node, "/health/live").await?;
-            let request = self.request_file(&node, Method::GET, from, RequestBody::default());
+            let request =
+                self.send_bucket_file_request(&node, Method::GET, from, RequestBody::default());
             let response = tokio::time::timeout(DOWNLOAD_HEAD_WAIT, request).await;
             Ok((response.map_err(|late| unreachable_error(&node, late))??, node))
         };

@@ -24,7 +24,7 @@ pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"
 
 /// An HTTP response, reduced to the fields that the client uses.
 #[derive(Debug, Default)]
-pub(crate) struct RawResponse {
+pub(crate) struct BufferedHttpResponse {
     pub(crate) status: u16,
     pub(crate) location: Option<String>,
     pub(crate) retry_after: Option<Duration>,
@@ -78,7 +78,7 @@ impl ClientHttpTransport {
         &self,
         address: &NodeAddress,
         request: ClientHttpRequest<'_>,
-    ) -> Result<RawResponse, HttpSendFailure> {
+    ) -> Result<BufferedHttpResponse, HttpSendFailure> {
         let timeout = request.timeout;
         let sent = async { read_response(self.open(address, request.to_http()?).await?).await };
         match tokio::time::timeout(timeout, sent).await {
@@ -95,7 +95,7 @@ impl ClientHttpTransport {
     ) -> Result<http::Response<Incoming>, HttpSendFailure> {
         let member = match address {
             NodeAddress::Https(member) => member,
-            NodeAddress::Unix(path) => return open_unix(path, call).await,
+            NodeAddress::Unix(path) => return send_over_unix_socket(path, call).await,
         };
         let pool = self.https.as_ref().ok_or_else(|| {
             HttpSendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
@@ -127,7 +127,7 @@ impl ClientHttpRequest<'_> {
     }
 }
 
-async fn open_unix(
+async fn send_over_unix_socket(
     path: &Path,
     mut call: http::Request<RequestBody>,
 ) -> Result<http::Response<Incoming>, HttpSendFailure> {
@@ -145,16 +145,16 @@ async fn open_unix(
 
 pub(crate) async fn read_response(
     answer: http::Response<Incoming>,
-) -> Result<RawResponse, HttpSendFailure> {
+) -> Result<BufferedHttpResponse, HttpSendFailure> {
     let head = parse_headers(answer.status().as_u16(), answer.headers());
     let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
     let body = body.collect().await.map_err(HttpSendFailure::Unanswered)?;
-    Ok(RawResponse { body: body.to_bytes().into(), ..head })
+    Ok(BufferedHttpResponse { body: body.to_bytes().into(), ..head })
 }
 
-fn parse_headers(status: u16, headers: &HeaderMap) -> RawResponse {
+fn parse_headers(status: u16, headers: &HeaderMap) -> BufferedHttpResponse {
     let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
-    RawResponse {
+    BufferedHttpResponse {
         status,
         location: text(LOCATION).map(str::to_owned),
         retry_after: text(RETRY_AFTER).and_then(|s| s.parse().ok()).map(Duration::from_secs),

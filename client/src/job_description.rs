@@ -54,7 +54,7 @@ impl JobDescription {
             }
         }
         let substitutes = at(3).as_object().map(|map| {
-            map.iter().map(|(key, others)| (key.clone(), parse_names(others))).collect()
+            map.iter().map(|(key, others)| (key.clone(), parse_name_list(others))).collect()
         });
         JobDescription {
             name: name.to_owned(),
@@ -71,8 +71,8 @@ impl JobDescription {
 fn parse_parameter(described: &Value, schema: &Value, mandatory: bool) -> Parameter {
     let types = match schema {
         // A schema without `type` accepts any type.
-        Value::Object(_) => parse_names(&schema["type"]),
-        _ => parse_names(&described["type"]),
+        Value::Object(_) => parse_name_list(&schema["type"]),
+        _ => parse_name_list(&described["type"]),
     };
     Parameter {
         description: described["desc"].as_str().unwrap_or_default().to_owned(),
@@ -86,14 +86,14 @@ fn parse_parameter(described: &Value, schema: &Value, mandatory: bool) -> Parame
 
 /// Parses a list of names from any of the forms `"str"`, `"str, int"`, `"str|int"` and `["str",
 /// "int"]`.
-fn parse_names(value: &Value) -> Vec<String> {
+fn parse_name_list(value: &Value) -> Vec<String> {
     match value {
         Value::String(text) => text
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .filter(|word| !word.is_empty() && *word != "or")
             .map(str::to_owned)
             .collect(),
-        Value::Array(items) => items.iter().flat_map(parse_names).collect(),
+        Value::Array(items) => items.iter().flat_map(parse_name_list).collect(),
         _ => Vec::new(),
     }
 }

@@ -21,11 +21,11 @@ const DISCOVERED_MAX: usize = 71;
 pub(crate) struct NodeAddresses {
     configured: Vec<NodeAddress>,
     discovers: bool,
-    state: Mutex<DiscoveredNodes>,
+    state: Mutex<NodeDiscoveryState>,
 }
 
 #[derive(Debug, Default)]
-struct DiscoveredNodes {
+struct NodeDiscoveryState {
     master: Option<NodeAddress>,
     discovered: Vec<NodeAddress>,
     refreshed_at: Option<Instant>,
@@ -37,7 +37,7 @@ impl NodeAddresses {
         NodeAddresses { configured, discovers, state: Mutex::default() }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, DiscoveredNodes> {
+    fn lock_state(&self) -> MutexGuard<'_, NodeDiscoveryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

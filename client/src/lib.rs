@@ -45,7 +45,7 @@ pub mod verify;
 mod async_client;
 mod builder;
 mod cluster_clock;
-mod config_access;
+mod config_reveal_and_watch;
 mod dns_resolver;
 mod error;
 mod event_stream;

@@ -17,7 +17,7 @@ mod tests {
     #[test]
     fn ids_are_unique_and_use_the_server_clock() {
         let clock = ClusterClockOffset::new();
-        clock.observe_date("Fri, 20 Nov 2099 04:05:06 GMT");
+        clock.sync_from_date_header("Fri, 20 Nov 2099 04:05:06 GMT");
         let one = generate(&clock);
         let two = generate(&clock);
         assert_ne!(one, two);

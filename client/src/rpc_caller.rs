@@ -8,7 +8,9 @@
 
 use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;
-use crate::http_transport::{ClientHttpRequest, ClientHttpTransport, HttpSendFailure, RawResponse};
+use crate::http_transport::{
+    BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, HttpSendFailure,
+};
 use crate::known_nodes::NodeAddresses;
 use crate::node_address::NodeAddress;
 use crate::secret::Secret;
@@ -175,7 +177,7 @@ impl RetryingRpcSender {
             let members: Vec<Value> = chunk
                 .iter()
                 .enumerate()
-                .map(|(id, (method, params))| request_json(method, params, id))
+                .map(|(id, (method, params))| build_json_rpc_request(method, params, id))
                 .collect();
             let call = RpcCall {
                 method: BATCH,
@@ -216,7 +218,7 @@ impl RetryingRpcSender {
             Error::Unreachable { address: member.to_string(), source }
         })?;
         if let Some(date) = &answer.date {
-            self.clock.observe_date(date);
+            self.clock.sync_from_date_header(date);
         }
         Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
     }
@@ -302,8 +304,8 @@ impl RetryingRpcSender {
                 timeout: self.timeouts.response_timeout.saturating_add(call.server_wait),
             };
             let sent = self.transport.send(&address, request).await;
-            if let Ok(RawResponse { date: Some(date), .. }) = &sent {
-                self.clock.observe_date(date);
+            if let Ok(BufferedHttpResponse { date: Some(date), .. }) = &sent {
+                self.clock.sync_from_date_header(date);
             }
             match classify_attempt(sent, &address, call) {
                 Ok(value) => {
@@ -342,18 +344,18 @@ impl RetryingRpcSender {
     }
 }
 
-fn request_json(method: &str, params: &Value, id: usize) -> Value {
+fn build_json_rpc_request(method: &str, params: &Value, id: usize) -> Value {
     json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params})
 }
 
 fn request_body(method: &str, params: &Value) -> Vec<u8> {
-    request_json(method, params, 1).to_string().into_bytes()
+    build_json_rpc_request(method, params, 1).to_string().into_bytes()
 }
 
 /// Returns the result of an attempt, or decides whether to fail, retry or follow a redirect. A
 /// request that may have arrived is resent only if the call is idempotent.
 fn classify_attempt(
-    sent: Result<RawResponse, HttpSendFailure>,
+    sent: Result<BufferedHttpResponse, HttpSendFailure>,
     address: &NodeAddress,
     call: &RpcCall<'_>,
 ) -> Result<Value, CallRetryAction> {
@@ -367,7 +369,7 @@ fn classify_attempt(
             let request_id = call.request_id().map(str::to_owned);
             let error = Error::AnswerLost { method, address: name(), request_id, source };
             return Err(if call.repeatable {
-                next_node_retry_action(error)
+                retry_on_next_node(error)
             } else {
                 CallRetryAction::Final(error)
             });
@@ -375,12 +377,12 @@ fn classify_attempt(
         // Try the next node even if a read-only call got no response, because repeating a read is
         // always safe.
         Err(HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) => {
-            return Err(next_node_retry_action(Error::Unreachable { address: name(), source }));
+            return Err(retry_on_next_node(Error::Unreachable { address: name(), source }));
         }
     };
     match answer.status {
         200 => match parse_response(&answer.body, call, address) {
-            Err(error) if is_transient_error(&error, call) => Err(next_node_retry_action(error)),
+            Err(error) if is_transient_error(&error, call) => Err(retry_on_next_node(error)),
             other => other.map_err(CallRetryAction::Final),
         },
         302 | 307 | 308 => {
@@ -411,7 +413,7 @@ fn classify_attempt(
     }
 }
 
-fn next_node_retry_action(error: Error) -> CallRetryAction {
+fn retry_on_next_node(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
@@ -498,11 +500,14 @@ mod tests {
         NodeAddress::parse("n11").unwrap()
     }
 
-    fn response(status: u16, body: &str) -> Result<RawResponse, HttpSendFailure> {
-        Ok(RawResponse { status, body: body.into(), ..RawResponse::default() })
+    fn response(status: u16, body: &str) -> Result<BufferedHttpResponse, HttpSendFailure> {
+        Ok(BufferedHttpResponse { status, body: body.into(), ..BufferedHttpResponse::default() })
     }
 
-    fn decision(sent: Result<RawResponse, HttpSendFailure>, repeatable: bool) -> &'static str {
+    fn decision(
+        sent: Result<BufferedHttpResponse, HttpSendFailure>,
+        repeatable: bool,
+    ) -> &'static str {
         match classify_attempt(sent, &node_address(), &call(repeatable)) {
             Ok(_) => "value",
             Err(CallRetryAction::Final(_)) => "final",

@@ -15,7 +15,7 @@
 
 mod hash_chain_segments;
 
-use hash_chain_segments::{MergedHashChain, UnmergedHashChainLines};
+use hash_chain_segments::{HashChainSegmentCollector, MergedHashChain};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -91,7 +91,7 @@ pub struct FolderReport {
 }
 
 /// A job file whose record matches the chain hash stored in the same file.
-struct CheckedJobFile {
+struct HashVerifiedJobFile {
     path: PathBuf,
     job: String,
     hashes: (Hash, Hash),
@@ -115,7 +115,7 @@ struct JobFileAddendum {
 struct JobFileFolderVerifier {
     report: FolderReport,
     /// The valid job files, by record index.
-    files: BTreeMap<u64, CheckedJobFile>,
+    files: BTreeMap<u64, HashVerifiedJobFile>,
     /// Records whose file exists but does not match its hash.
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
@@ -127,8 +127,8 @@ struct JobFileFolderVerifier {
     /// The start of the second hash chain (`proof.jsonl`): its first record index, and the
     /// preceding hash.
     proof_start: Option<(u64, Hash)>,
-    chain: UnmergedHashChainLines,
-    second: UnmergedHashChainLines,
+    chain: HashChainSegmentCollector,
+    second: HashChainSegmentCollector,
     problems: Vec<FolderProblem>,
 }
 
@@ -140,7 +140,7 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     // A running daemon writes files before it raises `files_to`, and deletes files after it moves
     // the other bounds. So read `files_to` before listing the directory, and the other bounds
     // afterwards.
-    let files_to = read_bounds_file(folder).unwrap_or_default().files_to;
+    let files_to = read_required_file_range(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
@@ -149,32 +149,32 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.check_job_file(path)?;
     }
-    match read_bounds_file(folder) {
+    match read_required_file_range(folder) {
         Some(bounds) => check.bounds = Bounds { files_to, ..bounds },
         None => check.add_problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
     }
     let second: Vec<_> = paths.iter().filter(|path| named(path, proof::LINES_NAME)).collect();
-    check.proof_start = second.iter().filter_map(|path| read_proof_chain_start(path)).min();
+    check.proof_start = second.iter().filter_map(|path| read_digest_chain_start(path)).min();
     for path in paths.iter().filter(|path| named(path, LINES_NAME)) {
         check.check_chain_file(path)?;
     }
     check.check_chain_continuity();
     for path in second {
-        check.check_proof_file(path)?;
+        check.check_digest_chain_file(path)?;
     }
-    check.check_proof_continuity();
-    check.report_unchained_files();
+    check.check_digest_chain_continuity();
+    check.report_files_not_in_chain();
     Ok(check.into_report())
 }
 
 /// Reads `bounds.json`, which says which job files must exist. Returns the defaults if the file
 /// cannot be read, and `None` if it is malformed.
-fn read_bounds_file(folder: &Path) -> Option<Bounds> {
+fn read_required_file_range(folder: &Path) -> Option<Bounds> {
     let text = fs::read(folder.join(bounds::NAME));
     text.map_or(Some(Bounds::default()), |text| serde_json::from_slice(&text).ok())
 }
 
-fn read_proof_chain_start(path: &Path) -> Option<(u64, Hash)> {
+fn read_digest_chain_start(path: &Path) -> Option<(u64, Hash)> {
     let line = BufReader::new(File::open(path).ok()?).lines().next()?.ok()?;
     ProofLine::parse(line.as_bytes()).map(|(index, previous, _)| (index, previous))
 }
@@ -253,7 +253,7 @@ impl JobFileFolderVerifier {
         }
         let hash = |text| chain::from_text(text).unwrap_or(chain::GENESIS);
         let job = stem.to_owned();
-        let file = CheckedJobFile {
+        let file = HashVerifiedJobFile {
             path: path.to_owned(),
             job,
             hashes: (hash(&link.previous), hash(&link.this)),
@@ -267,11 +267,11 @@ impl JobFileFolderVerifier {
             let what = format!("{} has the same place in the chain", other.path.display());
             self.add_problem(index, path, 0, what);
         }
-        self.add_addenda(stem, &parsed.addenda);
+        self.register_job_addenda(stem, &parsed.addenda);
         Ok(())
     }
 
-    fn add_addenda(&mut self, job: &str, addenda: &[serde_json::Value]) {
+    fn register_job_addenda(&mut self, job: &str, addenda: &[serde_json::Value]) {
         if addenda.is_empty() {
             return;
         }
@@ -284,7 +284,7 @@ impl JobFileFolderVerifier {
     }
 
     fn check_chain_file(&mut self, path: &Path) -> io::Result<()> {
-        self.chain.start_new_run_for_file();
+        self.chain.start_new_segment();
         for_each_line(path, |number, bytes| {
             let line = ChainLine::parse(bytes);
             let hashes = line.as_ref().and_then(|line| {
@@ -314,8 +314,8 @@ impl JobFileFolderVerifier {
 
     /// Recomputes the links in one `proof.jsonl` file (the second hash chain), and compares its
     /// digests with the job files.
-    fn check_proof_file(&mut self, path: &Path) -> io::Result<()> {
-        self.second.start_new_run_for_file();
+    fn check_digest_chain_file(&mut self, path: &Path) -> io::Result<()> {
+        self.second.start_new_segment();
         for_each_line(path, |number, bytes| {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.add_problem(None, path, number, "it is no line of the second chain");
@@ -414,7 +414,7 @@ impl JobFileFolderVerifier {
 
     /// Checks that the lines of all `proof.jsonl` files form one hash chain. That chain must lie
     /// within the range of `chain.jsonl`, and end with the same record.
-    fn check_proof_continuity(&mut self) {
+    fn check_digest_chain_continuity(&mut self) {
         let second = std::mem::take(&mut self.second).join_and_verify();
         let to = self.report.to;
         for (index, path, line, what) in second.findings {
@@ -435,7 +435,7 @@ impl JobFileFolderVerifier {
     }
 
     /// Reports job files and addenda that no chain line refers to.
-    fn report_unchained_files(&mut self) {
+    fn report_files_not_in_chain(&mut self) {
         for (index, file) in std::mem::take(&mut self.files) {
             if !file.matched {
                 self.add_problem(Some(index), &file.path, 0, "no line of the chain speaks of it");

@@ -11,10 +11,10 @@ use std::process::ExitCode;
 use tiebeam_proto::report;
 use tiebeamd::local::secret_wrapper::Secret;
 use tiebeamd::local::self_restart;
-use tiebeamd::program::init::InitOptions;
+use tiebeamd::program::daemon_run_error::DaemonRunError;
+use tiebeamd::program::init::ClusterInitOptions;
 use tiebeamd::program::join::enroll::{self, JoinOptions};
 use tiebeamd::program::new_node_args::NewNodeArgs;
-use tiebeamd::program::node_error::DaemonRunError;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
 /// Under load, the system allocator takes a third of the daemon's CPU time. mimalloc halves that.
@@ -140,7 +140,7 @@ fn main() -> ExitCode {
     match arguments.command {
         DaemonSubcommand::Init { node, cluster, admin_password_file } => {
             let NewNodeArgs { data, node_id, name, listen, advertise } = node;
-            let options = InitOptions {
+            let options = ClusterInitOptions {
                 data,
                 node_id,
                 name,
@@ -152,9 +152,11 @@ fn main() -> ExitCode {
             run_init(&options)
         }
         DaemonSubcommand::Join(args) => run_join(args),
-        DaemonSubcommand::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
+        DaemonSubcommand::Run { data, settings } => {
+            daemon_exit_code(run::run_daemon(&data, &settings))
+        }
         DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo, database, quiet } => {
-            match dev::run_dev_cluster(&dev::DevOptions {
+            match dev::run_dev_cluster(&dev::DevClusterOptions {
                 nodes,
                 data,
                 listen,
@@ -207,7 +209,7 @@ fn reexec_with_mimalloc_purge() {
     let _ = command.args(args).env(DELAY, "0").exec();
 }
 
-fn run_init(options: &InitOptions) -> ExitCode {
+fn run_init(options: &ClusterInitOptions) -> ExitCode {
     if let Err(error) = tiebeamd::local::hardening::harden_process() {
         return report_failure(&error);
     }
@@ -279,7 +281,7 @@ fn read_join_token(
     Ok(Secret::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-fn exit_code(result: Result<(), DaemonRunError>) -> ExitCode {
+fn daemon_exit_code(result: Result<(), DaemonRunError>) -> ExitCode {
     match result {
         Ok(()) if self_restart::is_restart_requested() => ExitCode::from(self_restart::EXIT_STATUS),
         Ok(()) => ExitCode::SUCCESS,

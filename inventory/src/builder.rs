@@ -2,9 +2,7 @@
 //! valid names, input that is skipped with a warning, and the size of the result.
 
 use crate::device_fields::merge_missing_fields;
-use crate::{
-    InventoryFormat, InventoryLineByDevice, ParsedDeviceInventory, hostlist, name_validation,
-};
+use crate::{DeviceLineNumbers, InventoryFormat, ParsedDeviceInventory, hostlist, name_validation};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -36,7 +34,7 @@ impl InventoryBuilder {
         let inventory = ParsedDeviceInventory {
             format,
             devices,
-            lines: InventoryLineByDevice::default(),
+            lines: DeviceLineNumbers::default(),
             warnings: Vec::new(),
         };
         InventoryBuilder { inventory, line: 1, warnings: BTreeMap::new(), mentions: 0, bytes: 0 }
@@ -55,7 +53,7 @@ impl InventoryBuilder {
     }
 
     /// Counts mentions of names and fields toward the per-file limit that bounds parsing time.
-    pub fn count_mentions(&mut self, mentions: usize) -> InventoryParseResult {
+    pub fn spend_parse_budget(&mut self, mentions: usize) -> InventoryParseResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {
             return Err(
@@ -69,13 +67,13 @@ impl InventoryBuilder {
     pub fn expand_host_list(&mut self, list: &str) -> InventoryParseResult<Vec<String>> {
         let names = hostlist::expand(list)
             .map_err(|why| self.error_at_line(format!("`{list:.63}`: {why}")))?;
-        self.count_mentions(names.len())?;
+        self.spend_parse_budget(names.len())?;
         Ok(names)
     }
 
     /// Fails if `bytes` exceeds the configuration's size limit. Call it before allocating the
     /// entries.
-    pub fn check_size(&self, bytes: usize) -> InventoryParseResult {
+    pub fn check_fits_in_config(&self, bytes: usize) -> InventoryParseResult {
         if bytes > CONFIG_LIMITS.1 {
             return Err(self.error_at_line(
                 "the configuration has no room for so many entries; put the fields that devices \
@@ -87,12 +85,12 @@ impl InventoryBuilder {
 
     fn count_bytes_against_limit(&mut self, bytes: usize) -> InventoryParseResult {
         self.bytes += bytes;
-        self.check_size(self.bytes)
+        self.check_fits_in_config(self.bytes)
     }
 
     /// The fields of a device, which is added if it is new.
     pub fn get_or_add_device(&mut self, device: &str) -> InventoryParseResult<&mut Value> {
-        self.count_mentions(1)?;
+        self.spend_parse_budget(1)?;
         if !self.inventory.lines.0.contains_key(device) {
             name_validation::validate_name(device)
                 .map_err(|why| self.error_at_line(format!("`{device:.63}`: {why}")))?;
@@ -113,7 +111,7 @@ impl InventoryBuilder {
     }
 
     /// Like `merge_fields`, but conflicting values are an error.
-    pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryParseResult {
+    pub fn merge_fields_or_fail(&mut self, device: &str, fields: &Value) -> InventoryParseResult {
         match self.merge_fields(device, fields)?.first() {
             Some(field) => {
                 Err(self.error_at_line(format!("an earlier line gives {device} another {field}")))
@@ -137,9 +135,9 @@ impl InventoryBuilder {
         if groups.is_some_and(|groups| groups.iter().any(|known| known == group)) {
             return Ok(());
         }
-        self.count_mentions(known / 64)?;
+        self.spend_parse_budget(known / 64)?;
         self.count_bytes_against_limit(group.len() + r#""","#.len())?;
-        self.set_fields(device, &json!({"groups": [group]}))
+        self.merge_fields_or_fail(device, &json!({"groups": [group]}))
     }
 
     /// Sets a label on a device. An invalid or reserved label name is skipped with a warning.
@@ -156,7 +154,7 @@ impl InventoryBuilder {
         if self.get_or_add_device(device)?["labels"].get(label).is_none() {
             self.count_bytes_against_limit(label.len() + value.len() + r#""":"","#.len())?;
         }
-        self.set_fields(device, &json!({"labels": {label: value}}))
+        self.merge_fields_or_fail(device, &json!({"labels": {label: value}}))
     }
 
     pub fn finish(mut self) -> InventoryParseResult<ParsedDeviceInventory> {

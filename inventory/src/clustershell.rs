@@ -132,7 +132,7 @@ impl ClusterShellGroupResolver {
                 }
                 None => Rc::new(builder.expand_host_list(term)?.into_iter().collect()),
             };
-            builder.count_mentions(other.len())?;
+            builder.spend_parse_budget(other.len())?;
             match operator {
                 '&' => members.retain(|member| other.contains(member)),
                 '!' => members.retain(|member| !other.contains(member)),

@@ -57,7 +57,7 @@ fn normalize_header(header: &str) -> String {
 }
 
 /// Ranks a header as a candidate for the device name column, where 0 is the best.
-pub fn name_header_rank(header: &str) -> Option<usize> {
+pub fn rank_name_column_header(header: &str) -> Option<usize> {
     let header = normalize_header(header);
     NAME_HEADERS.iter().position(|known| *known == header)
 }
@@ -79,7 +79,7 @@ pub fn may_hold_secret(text: &str) -> bool {
 impl ColumnTargetDeviceField {
     pub fn from_header(header: &str) -> ColumnTargetDeviceField {
         let simple = normalize_header(header);
-        if let Some(field) = ColumnTargetDeviceField::from_bmc_name(header) {
+        if let Some(field) = ColumnTargetDeviceField::from_bmc_header(header) {
             return field;
         }
         match simple.as_str() {
@@ -103,7 +103,7 @@ impl ColumnTargetDeviceField {
     }
 
     /// Maps a name such as `idrac_ip` or `BMC system` to its field under `bmc`.
-    pub fn from_bmc_name(name: &str) -> Option<ColumnTargetDeviceField> {
+    pub fn from_bmc_header(name: &str) -> Option<ColumnTargetDeviceField> {
         let simple = normalize_header(name);
         match BMC_WORDS.iter().find_map(|word| simple.strip_prefix(word))? {
             "" | "host" | "hostname" => Some(ColumnTargetDeviceField::Text(&["bmc", "address"])),
@@ -136,15 +136,15 @@ impl ColumnTargetDeviceField {
         match self {
             ColumnTargetDeviceField::Text(path) => {
                 let value = match path.last() {
-                    Some(&"address") => without_prefix_length(value).to_owned(),
+                    Some(&"address") => strip_cidr_suffix(value).to_owned(),
                     Some(&("kind" | "scheduler")) => value.to_lowercase(),
                     _ => value.to_owned(),
                 };
                 let nest = |inner: Value, name: &&str| json!({*name: inner});
-                builder.set_fields(device, &path.iter().rev().fold(json!(value), nest))
+                builder.merge_fields_or_fail(device, &path.iter().rev().fold(json!(value), nest))
             }
             ColumnTargetDeviceField::SshPort => match value.parse::<u16>() {
-                Ok(port) => builder.set_fields(device, &json!({"ssh": {"port": port}})),
+                Ok(port) => builder.merge_fields_or_fail(device, &json!({"ssh": {"port": port}})),
                 Err(_) => {
                     Err(builder.error_at_line(format!("the ssh port of {device} is no number")))
                 }
@@ -153,7 +153,7 @@ impl ColumnTargetDeviceField {
                 words().try_for_each(|group| builder.add_to_group(device, group))
             }
             ColumnTargetDeviceField::List(field) => {
-                builder.set_fields(device, &json!({*field: Vec::from_iter(words())}))
+                builder.merge_fields_or_fail(device, &json!({*field: Vec::from_iter(words())}))
             }
             ColumnTargetDeviceField::Label(label) => builder.set_label(device, label, value),
             ColumnTargetDeviceField::Secret(name) => {
@@ -165,7 +165,7 @@ impl ColumnTargetDeviceField {
 }
 
 /// Strips a CIDR suffix, as IPAM tools export it, so that `10.0.0.1/24` becomes `10.0.0.1`.
-fn without_prefix_length(address: &str) -> &str {
+fn strip_cidr_suffix(address: &str) -> &str {
     match address.split_once('/') {
         Some((ip, bits))
             if ip.parse::<std::net::IpAddr>().is_ok() && bits.parse::<u8>().is_ok() =>

@@ -49,8 +49,9 @@ impl CsvHeader {
             return None;
         }
         let ranks = cells.iter().enumerate();
-        let (_, name_column) =
-            ranks.filter_map(|(at, c)| Some((column_mapping::name_header_rank(c)?, at))).min()?;
+        let (_, name_column) = ranks
+            .filter_map(|(at, c)| Some((column_mapping::rank_name_column_header(c)?, at)))
+            .min()?;
         Some(CsvHeader { separator, row, cells, name_column })
     }
 
@@ -73,7 +74,7 @@ impl CsvHeader {
         if !is_only_row && !widths.contains(&self.cells.len()) {
             return false;
         }
-        let rank = column_mapping::name_header_rank(&self.cells[self.name_column]);
+        let rank = column_mapping::rank_name_column_header(&self.cells[self.name_column]);
         let is_known = |cell: &String| {
             !matches!(ColumnTargetDeviceField::from_header(cell), ColumnTargetDeviceField::Label(_))
         };

@@ -78,7 +78,7 @@ pub(crate) fn parse_yaml_inventory(
                 builder.error_at_line(format!("{:.63} must have a map of fields", name.text))
             );
         }
-        builder.set_fields(&name.text, &fields)?;
+        builder.merge_fields_or_fail(&name.text, &fields)?;
     }
     Ok(())
 }

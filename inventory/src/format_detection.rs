@@ -2,7 +2,7 @@
 //! ambiguous file stays unknown. Only a certain result overrides the format that the caller named.
 
 use crate::csv_reader::CsvHeader;
-use crate::{InventoryFormat, ansible, clustershell, line_formats, slurm};
+use crate::{InventoryFormat, ansible, clustershell, genders_pdsh_hosts, slurm};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use tiebeam_proto::yaml::{self, Content, Node};
@@ -40,14 +40,14 @@ pub fn detect_format(text: &str) -> DetectedInventoryFormat {
     if lines.iter().any(is_ini) || ansible::has_yaml_groups(text) {
         return DetectedInventoryFormat::Certain(InventoryFormat::Ansible);
     }
-    if let Some(found) = detect_map_format(text, &lines) {
+    if let Some(found) = detect_yaml_or_clustershell(text, &lines) {
         return found;
     }
     if lines.iter().any(|line| line.contains(" ansible_")) {
         return DetectedInventoryFormat::Likely(InventoryFormat::Ansible);
     }
     let words: Vec<Vec<&str>> =
-        lines.iter().map(|line| line_formats::split_line_words(line)).collect();
+        lines.iter().map(|line| genders_pdsh_hosts::split_line_words(line)).collect();
     if let Some(found) = detect_hosts_file(&words) {
         return found;
     }
@@ -61,15 +61,15 @@ pub fn detect_format(text: &str) -> DetectedInventoryFormat {
             DetectedInventoryFormat::Likely(InventoryFormat::Csv)
         }
         Some(_) if words.iter().all(|line| line.len() == 1) => DetectedInventoryFormat::Unknown,
-        _ => detect_list_format(&words),
+        _ => detect_pdsh_or_genders(&words),
     }
 }
 
 /// Detects the formats whose lines are `name: value`.
-fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedInventoryFormat> {
+fn detect_yaml_or_clustershell(text: &str, lines: &[&str]) -> Option<DetectedInventoryFormat> {
     let flat: Option<Vec<_>> =
         lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
-    let has_addresses = lines.iter().any(|line| is_address_line(line));
+    let has_addresses = lines.iter().any(|line| starts_with_ip_address(line));
     if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
         if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
             return Some(DetectedInventoryFormat::Certain(InventoryFormat::ClusterShell));
@@ -102,7 +102,7 @@ fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedInventoryForm
     }
 }
 
-fn is_address_line(line: &str) -> bool {
+fn starts_with_ip_address(line: &str) -> bool {
     // A link-local address has its zone after a `%`.
     line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
 }
@@ -112,14 +112,18 @@ fn is_address_line(line: &str) -> bool {
 fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedInventoryFormat> {
     let is_host_line = |words: &Vec<&str>| match &words[..] {
         [address, names @ ..] if !names.is_empty() => {
-            is_address_line(address) && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
+            starts_with_ip_address(address)
+                && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
         }
         _ => false,
     };
     if lines.is_empty() || !lines.iter().all(is_host_line) {
         return None;
     }
-    if lines.iter().any(|words| words.len() > 2 || line_formats::is_default_host_name(words[1])) {
+    if lines
+        .iter()
+        .any(|words| words.len() > 2 || genders_pdsh_hosts::is_default_host_name(words[1]))
+    {
         return Some(DetectedInventoryFormat::Certain(InventoryFormat::Hosts));
     }
     let names: BTreeSet<&str> = lines.iter().map(|words| words[1]).collect();
@@ -150,7 +154,7 @@ fn has_address_column(rows: &[Vec<&str>]) -> bool {
     (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)
 }
 
-fn detect_list_format(lines: &[Vec<&str>]) -> DetectedInventoryFormat {
+fn detect_pdsh_or_genders(lines: &[Vec<&str>]) -> DetectedInventoryFormat {
     // The second word counts as an attribute only if its name prefix differs from that of the first
     // word. For example, `n1 n2` lists two hosts.
     let has_attributes = |words: &Vec<&str>| match words[..] {

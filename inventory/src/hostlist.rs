@@ -9,7 +9,7 @@ pub const NAMES_MAX: usize = 32_768;
 const NAME_BYTES_MAX: usize = 253;
 
 /// Splits a list at the commas outside brackets.
-pub fn split_items(list: &str) -> impl Iterator<Item = &str> {
+pub fn split_outside_brackets(list: &str) -> impl Iterator<Item = &str> {
     let mut inside = false;
     let separates = move |c: char| {
         inside = (inside || c == '[') && c != ']';
@@ -24,13 +24,13 @@ pub fn split_items(list: &str) -> impl Iterator<Item = &str> {
 /// A range is malformed, or the list is too long.
 pub fn expand(list: &str) -> Result<Vec<String>, String> {
     let mut names = Vec::new();
-    for item in split_items(list) {
+    for item in split_outside_brackets(list) {
         names.extend(expand_item(item, NAMES_MAX - names.len())?);
     }
     Ok(names)
 }
 
-fn limit_error() -> String {
+fn too_many_names_error() -> String {
     format!("a list stands for {NAMES_MAX} names at most, each of {NAME_BYTES_MAX} bytes at most")
 }
 
@@ -52,7 +52,7 @@ fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> 
         count *= parts.len();
         bytes += parts[0].len();
         if count > names_max || bytes > NAME_BYTES_MAX {
-            return Err(limit_error());
+            return Err(too_many_names_error());
         }
         // Merge adjacent parts that have only one value, because the expansion below copies all
         // names once for each entry of `groups`.
@@ -81,7 +81,7 @@ fn expand_ranges(ranges: &str) -> Result<Vec<String>, String> {
             parse_number(low).zip(parse_number(high)).filter(|(first, last)| first <= last);
         let (first, last) = bounds.ok_or("a range has rising numbers, such as [01-20,30]")?;
         if all.len() + ((last - first) / step) as usize >= NAMES_MAX {
-            return Err(limit_error());
+            return Err(too_many_names_error());
         }
         let numbers = (first..=last).step_by(step as usize);
         all.extend(numbers.map(|number| format!("{number:0width$}", width = low.len())));

@@ -12,8 +12,8 @@ mod column_mapping;
 mod csv_reader;
 pub mod device_fields;
 mod format_detection;
+mod genders_pdsh_hosts;
 pub mod hostlist;
-mod line_formats;
 pub mod name_validation;
 mod slurm;
 #[cfg(test)]
@@ -84,16 +84,16 @@ pub struct ParsedDeviceInventory {
     /// The fields of each device.
     pub devices: BTreeMap<String, Value>,
     /// The line that first names each device.
-    pub lines: InventoryLineByDevice,
+    pub lines: DeviceLineNumbers,
     /// One warning for each part of the input that was skipped.
     pub warnings: Vec<String>,
 }
 
 /// Line numbers by device.
 #[derive(Clone, Debug, Default)]
-pub struct InventoryLineByDevice(BTreeMap<String, usize>);
+pub struct DeviceLineNumbers(BTreeMap<String, usize>);
 
-impl InventoryLineByDevice {
+impl DeviceLineNumbers {
     /// Prefixes a message that starts with a device's name with that device's line number,
     /// replacing any existing line number.
     pub fn prefix_with_device_line(&self, message: &str) -> String {
@@ -180,13 +180,17 @@ fn parse_as_format(format: InventoryFormat, text: &str) -> Result<ParsedDeviceIn
         InventoryFormat::Ansible => ansible::parse_ansible_inventory(text, &mut builder),
         InventoryFormat::ClusterShell => clustershell::parse_groups_file(text, &mut builder),
         InventoryFormat::Csv => csv_reader::parse_csv_inventory(text, &mut builder),
-        InventoryFormat::Genders => {
-            line_formats::for_each_line(text, &mut builder, line_formats::read_genders_line)
-        }
-        InventoryFormat::Hosts => line_formats::parse_hosts_file(text, &mut builder),
-        InventoryFormat::Pdsh => {
-            line_formats::for_each_line(text, &mut builder, line_formats::read_pdsh_line)
-        }
+        InventoryFormat::Genders => genders_pdsh_hosts::for_each_line(
+            text,
+            &mut builder,
+            genders_pdsh_hosts::read_genders_line,
+        ),
+        InventoryFormat::Hosts => genders_pdsh_hosts::parse_hosts_file(text, &mut builder),
+        InventoryFormat::Pdsh => genders_pdsh_hosts::for_each_line(
+            text,
+            &mut builder,
+            genders_pdsh_hosts::read_pdsh_line,
+        ),
         InventoryFormat::Slurm => slurm::parse_slurm_conf(text, &mut builder),
         InventoryFormat::Yaml => device_fields::parse_yaml_inventory(text, &mut builder),
     };

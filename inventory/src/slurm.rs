@@ -102,7 +102,8 @@ impl SlurmConfReader {
         let features = pairs.get("features").or(pairs.get("feature"));
         for (at, name) in names.into_iter().enumerate() {
             let address = addresses.get(at).or(addresses.first()).filter(|found| **found != name);
-            builder.set_fields(&name, &json!({"scheduler": "slurm", "address": address}))?;
+            builder
+                .merge_fields_or_fail(&name, &json!({"scheduler": "slurm", "address": address}))?;
             for feature in features.into_iter().flat_map(|list| list.split(',')) {
                 builder.add_to_group(&name, feature)?;
                 self.features.entry(feature.to_owned()).or_default().push(name.clone());
@@ -125,7 +126,7 @@ impl SlurmConfReader {
                     Some(set) if !known.contains(&item) => members.extend(set.clone()),
                     _ => members.push(item),
                 }
-                builder.check_size(members.len())?;
+                builder.check_fits_in_config(members.len())?;
             }
             // Drop the members that are not known nodes. Such nodes are defined in an included
             // file, or have `State=FUTURE`.

@@ -31,7 +31,7 @@ pub fn to_vec(value: &Value) -> Vec<u8> {
 /// The value cannot be written as JSON.
 pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(2048);
-    let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalFormatter);
+    let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalJsonFormatter);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
     // Fall back to the general encoder if the output has a character above U+FFFF. User-defined
     // keys are sorted by code point, but RFC 8785 requires UTF-16 order, and the two orders differ
@@ -43,9 +43,9 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// Formats floats according to RFC 8785. Compact JSON is already canonical in all other respects.
-struct CanonicalFormatter;
+struct CanonicalJsonFormatter;
 
-impl serde_json::ser::Formatter for CanonicalFormatter {
+impl serde_json::ser::Formatter for CanonicalJsonFormatter {
     fn write_f64<W: ?Sized + io::Write>(&mut self, writer: &mut W, value: f64) -> io::Result<()> {
         writer.write_all(ryu_js::Buffer::new().format(value).as_bytes())
     }

@@ -141,7 +141,7 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
     let mut emitter = JobYamlEmitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
         for (key, value) in JobFileSection::Top.sorted_entries(map) {
-            emitter.write_pair(
+            emitter.write_key_value(
                 0,
                 key,
                 value,
@@ -150,7 +150,7 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
         }
     }
     if !addenda.is_empty() {
-        emitter.write_pair(
+        emitter.write_key_value(
             0,
             "addenda",
             &Value::Array(addenda.to_vec()),

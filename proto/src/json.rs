@@ -102,7 +102,7 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
     }
     let mut reader = serde_json::Deserializer::from_str(text);
     let value =
-        LiteralValueVisitor.deserialize(&mut reader).and_then(|value| reader.end().map(|()| value));
+        VerbatimJsonVisitor.deserialize(&mut reader).and_then(|value| reader.end().map(|()| value));
     value.map_err(|error| {
         let at = skipped + byte_offset(text, error.line(), error.column());
         let reason = if error.is_eof() {
@@ -116,9 +116,9 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
 
 /// Deserializes a value literally. `serde_json`'s own visitor parses the string under its private
 /// `RawValue` key as JSON.
-struct LiteralValueVisitor;
+struct VerbatimJsonVisitor;
 
-impl<'de> DeserializeSeed<'de> for LiteralValueVisitor {
+impl<'de> DeserializeSeed<'de> for VerbatimJsonVisitor {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Value, D::Error> {
@@ -126,7 +126,7 @@ impl<'de> DeserializeSeed<'de> for LiteralValueVisitor {
     }
 }
 
-impl<'de> Visitor<'de> for LiteralValueVisitor {
+impl<'de> Visitor<'de> for VerbatimJsonVisitor {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -159,7 +159,7 @@ impl<'de> Visitor<'de> for LiteralValueVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(LiteralValueVisitor)? {
+        while let Some(item) = items.next_element_seed(VerbatimJsonVisitor)? {
             list.push(item);
         }
         Ok(list.into())
@@ -168,7 +168,7 @@ impl<'de> Visitor<'de> for LiteralValueVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(name) = members.next_key::<String>()? {
-            map.insert(name, members.next_value_seed(LiteralValueVisitor)?);
+            map.insert(name, members.next_value_seed(VerbatimJsonVisitor)?);
         }
         Ok(map.into())
     }

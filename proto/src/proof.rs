@@ -49,10 +49,10 @@ fn encode_for_hashing(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
     if let Some(Value::Array(commands)) = fields.get_mut("commands") {
-        commands.iter_mut().for_each(digest_erasable_fields);
+        commands.iter_mut().for_each(replace_erasable_with_digest);
     }
     for name in ERASABLE_SECTIONS {
-        fields.get_mut(name).into_iter().for_each(digest_erasable_fields);
+        fields.get_mut(name).into_iter().for_each(replace_erasable_with_digest);
     }
     Some(canonical::to_vec(&record))
 }
@@ -74,7 +74,7 @@ pub fn is_erased(record: &Value) -> bool {
 
 /// Replaces a command's erasable fields with their digest. An erased command is already in that
 /// form and keeps its digest.
-fn digest_erasable_fields(command: &mut Value) {
+fn replace_erasable_with_digest(command: &mut Value) {
     let is_sealed = |fields: &Map<String, Value>| fields.contains_key(SEAL);
     let fields = command.as_object_mut().filter(|fields| fields.contains_key("salt"));
     let Some(fields) = fields.filter(|fields| !is_sealed(fields)) else { return };
@@ -162,7 +162,7 @@ mod tests {
         let record = json!({"commands": [command], "job": "11.1"});
         let original = record_digest(&record);
         let mut erased = record.clone();
-        digest_erasable_fields(&mut erased["commands"][0]);
+        replace_erasable_with_digest(&mut erased["commands"][0]);
         assert_eq!(erased["commands"][0].as_object().unwrap().len(), 5);
         assert_eq!(record_digest(&erased), original);
         for (field, value) in [("output", json!("pass: y")), ("salt", json!("00fe"))] {

@@ -14,7 +14,7 @@ use tiebeam_core::raft_proposal::{
     Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
-use tiebeam_jobs::environment_traits::DerivedSecret;
+use tiebeam_jobs::environment_traits::DerivedSecretHashAndNonce;
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ClusterAccess, HistoryAccess, SecretsAccess};
 use tiebeam_jobs::{JobError, Run};
@@ -49,8 +49,8 @@ impl stub::StubSecrets for PasswordOnlyWorld {
         Box::pin(std::future::ready(Ok("$argon2id$of-a-test".to_owned())))
     }
 
-    fn derive(&self, _: &str, _: &str) -> DerivedSecret {
-        DerivedSecret { hash: String::new(), nonce: String::new() }
+    fn derive(&self, _: &str, _: &str) -> DerivedSecretHashAndNonce {
+        DerivedSecretHashAndNonce { hash: String::new(), nonce: String::new() }
     }
 }
 
@@ -152,7 +152,7 @@ fn two_administrators() -> State {
 }
 
 fn administrators(state: &State) -> Vec<String> {
-    config_validation::administrators(&state.config, &state.credentials)
+    config_validation::admins_able_to_log_in(&state.config, &state.credentials)
 }
 
 /// Returns every call with which `by` can remove the administrator `whom`.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 /// Lines of one file with consecutive record indexes.
-struct ConsecutiveHashChainLines {
+struct HashChainSegment {
     path: PathBuf,
     first_line: u64,
     first: u64,
@@ -15,8 +15,8 @@ struct ConsecutiveHashChainLines {
 
 /// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
-pub(super) struct UnmergedHashChainLines {
-    runs: Vec<ConsecutiveHashChainLines>,
+pub(super) struct HashChainSegmentCollector {
+    runs: Vec<HashChainSegment>,
     /// Whether the next line is in the same file as the one before it.
     same_file: bool,
 }
@@ -36,10 +36,10 @@ pub(super) struct MergedHashChain {
     pub(super) findings: Vec<ChainBreak>,
 }
 
-impl UnmergedHashChainLines {
+impl HashChainSegmentCollector {
     /// Marks the start of a new file, so that the next line begins a new run of consecutive
     /// records.
-    pub(super) fn start_new_run_for_file(&mut self) {
+    pub(super) fn start_new_segment(&mut self) {
         self.same_file = false;
     }
 
@@ -65,7 +65,7 @@ impl UnmergedHashChainLines {
         self.same_file = true;
         let path = path.to_owned();
         let first_line = line;
-        self.runs.push(ConsecutiveHashChainLines {
+        self.runs.push(HashChainSegment {
             path,
             first_line,
             first: index,
@@ -80,10 +80,12 @@ impl UnmergedHashChainLines {
     pub(super) fn join_and_verify(mut self) -> MergedHashChain {
         self.runs.sort_by_key(|run| run.first);
         let mut findings = Vec::new();
-        let mut before = None::<&ConsecutiveHashChainLines>;
+        let mut before = None::<&HashChainSegment>;
         for run in &self.runs {
-            let wrong = before
-                .map_or_else(|| check_genesis_link(run), |before| check_runs_connect(before, run));
+            let wrong = before.map_or_else(
+                || check_genesis_link(run),
+                |before| check_segments_connect(before, run),
+            );
             if let Some((index, what)) = wrong {
                 findings.push((index, run.path.clone(), run.first_line, what));
             }
@@ -100,14 +102,14 @@ impl UnmergedHashChainLines {
     }
 }
 
-fn check_genesis_link(run: &ConsecutiveHashChainLines) -> Option<(u64, String)> {
+fn check_genesis_link(run: &HashChainSegment) -> Option<(u64, String)> {
     let wrong = run.first == 1 && run.previous != GENESIS;
     wrong.then(|| (1, "record 1 does not begin a chain".to_owned()))
 }
 
-fn check_runs_connect(
-    before: &ConsecutiveHashChainLines,
-    run: &ConsecutiveHashChainLines,
+fn check_segments_connect(
+    before: &HashChainSegment,
+    run: &HashChainSegment,
 ) -> Option<(u64, String)> {
     if run.first <= before.last {
         return Some((run.first, format!("record {} has a second line", run.first)));

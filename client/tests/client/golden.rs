@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam::cli::commands;
 use tiebeam::cli::commands::{
-    cancel, completion, config, confirm_and_revert, databases, devices, file, follow, help,
-    history, jobs, login, result_printer, show, start, status, verify, wait, what_happened,
+    cancel, completion, config, confirm_and_revert, databases, devices, follow, help, history,
+    job_file, list_available_jobs, login, result_printer, show, start, status, verify, wait,
+    what_happened,
 };
 use tiebeam::cli::output::output_settings::OutputSettings;
 use tiebeam::cli::output::{config_diff, job_status};
@@ -58,7 +59,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
         let plan = json!({"plan": "11.44", "confirm_by": "2026-11-20T04:10:06.000000Z"});
         render_both_streams(&with_result_plan(plan), s)
     }),
-    ("confirm", |s| confirm_and_revert::render_confirmation("11.45", s)),
+    ("confirm", |s| confirm_and_revert::render_confirmed_job_id("11.45", s)),
     ("revert", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("result", |s| render_both_streams(&tiebeam::ResultObject::unfinished("11.44"), s)),
     ("start", |s| start::render_job_id("11.42", s)),
@@ -78,9 +79,9 @@ const GOLDEN: &[(&str, Rendering)] = &[
     }),
     ("show", |s| show::render_job_record(&replies::record(), s)),
     ("show-running", |s| show::render_job_record(&replies::running_record(), s)),
-    ("file", |s| file::render_job_file("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)),
-    ("file-command", |s| file::render_command_output("up 3 days\u{1b}[2J\n0 users", s)),
-    ("jobs", |s| jobs::render_job_table(&replies::jobs(), s)),
+    ("file", |s| job_file::render_job_file("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)),
+    ("file-command", |s| job_file::render_command_output("up 3 days\u{1b}[2J\n0 users", s)),
+    ("jobs", |s| list_available_jobs::render_job_table(&replies::jobs(), s)),
     ("help", |s| help::render_job_help(replies::help_text(), s)),
     ("config-get", |s| s.render_value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),
     ("config-set", |s| {

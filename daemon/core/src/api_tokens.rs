@@ -37,7 +37,7 @@ pub struct ApiToken {
 
 /// Notes that somebody has logged in with a token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ApiTokenUse {
+pub struct ApiTokenUsedProposal {
     pub id: String,
 }
 
@@ -54,7 +54,7 @@ impl ApiToken {
     }
 
     /// Whether a use at this time is worth a log entry.
-    pub fn is_new_use(&self, now: Time) -> bool {
+    pub fn is_last_used_outdated(&self, now: Time) -> bool {
         self.last_used.is_none_or(|last| now.0.abs_diff(last.0) >= USE_INTERVAL_US.unsigned_abs())
     }
 
@@ -67,7 +67,7 @@ impl ApiToken {
 }
 
 impl State {
-    pub(crate) fn note_api_token_use(&mut self, id: &str) {
+    pub(crate) fn set_api_token_last_used(&mut self, id: &str) {
         let wall = self.wall;
         if let Some(token) = self.api_tokens.get_mut(id) {
             token.last_used = Some(wall);

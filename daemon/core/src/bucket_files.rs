@@ -33,7 +33,7 @@ const SEGMENT_BYTES_MAX: usize = 255;
 const LOGIN_PREFIX: &str = "bucket:";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileContent {
+pub struct FileDigestAndSize {
     pub sha256: FileDigest,
     pub bytes: u64,
 }
@@ -47,8 +47,8 @@ pub struct BucketFile {
 }
 
 impl BucketFile {
-    pub fn content(&self) -> FileContent {
-        FileContent { sha256: self.sha256, bytes: self.bytes }
+    pub fn content(&self) -> FileDigestAndSize {
+        FileDigestAndSize { sha256: self.sha256, bytes: self.bytes }
     }
 }
 
@@ -57,14 +57,14 @@ pub type BucketFiles = OrdMap<Arc<str>, BucketFile>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FileChange {
-    Put { path: String, content: FileContent },
+pub enum BucketFileChange {
+    Put { path: String, content: FileDigestAndSize },
     Delete { path: String },
     DeleteAll { bucket: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FilePutRefusal {
+pub enum BucketUploadError {
     #[error("{0}")]
     InvalidPath(&'static str),
     #[error("there is no bucket {0}; bucket_add creates one")]
@@ -112,12 +112,12 @@ pub fn bucket_of(path: &str) -> &str {
 }
 
 /// The user name under which a bucket's logins appear in the history.
-pub fn login_user(bucket: &str) -> String {
+pub fn history_user_for_bucket(bucket: &str) -> String {
     format!("{LOGIN_PREFIX}{bucket}")
 }
 
 /// The inverse of [`login_user`].
-pub fn bucket_of_login(user: &str) -> Option<&str> {
+pub fn bucket_of_history_user(user: &str) -> Option<&str> {
     user.strip_prefix(LOGIN_PREFIX)
 }
 
@@ -162,7 +162,7 @@ impl State {
     }
 
     /// The revision of the password of the login `w`. `None` if that login is off.
-    pub(crate) fn write_login_revision(&self, bucket: &str) -> Option<u64> {
+    pub(crate) fn bucket_write_password_revision(&self, bucket: &str) -> Option<u64> {
         let password = self.config.get_by_segments(&[SECTION, bucket, WRITE_PASSWORD_KEY]);
         password.map(|password| password.revision())
     }
@@ -175,14 +175,14 @@ impl State {
     ///
     /// # Errors
     /// The first rule that forbids it.
-    pub fn check_file_put(&self, path: &str, bytes: u64) -> Result<(), FilePutRefusal> {
-        check_file_path(path).map_err(FilePutRefusal::InvalidPath)?;
+    pub fn check_file_put(&self, path: &str, bytes: u64) -> Result<(), BucketUploadError> {
+        check_file_path(path).map_err(BucketUploadError::InvalidPath)?;
         let bucket = bucket_of(path);
         if !self.has_bucket(bucket) {
-            return Err(FilePutRefusal::NoBucket(bucket.to_owned()));
+            return Err(BucketUploadError::NoBucket(bucket.to_owned()));
         }
         if bytes > FILE_BYTES_MAX {
-            return Err(FilePutRefusal::TooLarge);
+            return Err(BucketUploadError::TooLarge);
         }
         if self.files.contains_key(path) {
             return Ok(());
@@ -192,20 +192,20 @@ impl State {
         let as_folder = format!("{path}/");
         if let Some((other, _)) = above.or(files_with_prefix(&self.files, &as_folder, None).next())
         {
-            return Err(FilePutRefusal::InTheWay(other.clone()));
+            return Err(BucketUploadError::InTheWay(other.clone()));
         }
-        (self.files.len() < FILES_MAX).then_some(()).ok_or(FilePutRefusal::TooManyFiles)
+        (self.files.len() < FILES_MAX).then_some(()).ok_or(BucketUploadError::TooManyFiles)
     }
 
     /// Checks that the new configuration removes no bucket that still has files after `change`.
-    pub(crate) fn check_removed_buckets(
+    pub(crate) fn check_removed_buckets_are_empty(
         &self,
         new: &ConfigTree,
-        change: Option<&FileChange>,
+        change: Option<&BucketFileChange>,
     ) -> Result<(), String> {
         for (name, _) in configured_buckets(&self.config) {
             let is_emptied =
-                matches!(change, Some(FileChange::DeleteAll { bucket }) if **bucket == *name);
+                matches!(change, Some(BucketFileChange::DeleteAll { bucket }) if **bucket == *name);
             if is_emptied || new.get_by_segments(&[SECTION, &name]).is_some() {
                 continue;
             }
@@ -219,14 +219,14 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn apply_file_change(&mut self, change: &FileChange, job: &Arc<str>) {
+    pub(crate) fn apply_file_change(&mut self, change: &BucketFileChange, job: &Arc<str>) {
         match change {
-            FileChange::Put { path, content: FileContent { sha256, bytes } } => {
+            BucketFileChange::Put { path, content: FileDigestAndSize { sha256, bytes } } => {
                 let file = BucketFile { sha256: *sha256, bytes: *bytes, job: job.clone() };
                 self.files.insert(path.as_str().into(), file);
             }
-            FileChange::Delete { path } => drop(self.files.remove(path.as_str())),
-            FileChange::DeleteAll { bucket } => {
+            BucketFileChange::Delete { path } => drop(self.files.remove(path.as_str())),
+            BucketFileChange::DeleteAll { bucket } => {
                 let before = self.files.clone();
                 for (path, _) in files_with_prefix(&before, &format!("{bucket}/"), None) {
                     self.files.remove(path);
@@ -241,9 +241,11 @@ mod tests {
     use super::*;
 
     fn put(state: &mut State, path: &str) {
-        let content = FileContent { sha256: FileDigest::of(path.as_bytes()), bytes: 1 };
-        state
-            .apply_file_change(&FileChange::Put { path: path.to_owned(), content }, &"11.1".into());
+        let content = FileDigestAndSize { sha256: FileDigest::of(path.as_bytes()), bytes: 1 };
+        state.apply_file_change(
+            &BucketFileChange::Put { path: path.to_owned(), content },
+            &"11.1".into(),
+        );
     }
 
     #[test]
@@ -264,21 +266,21 @@ mod tests {
         let mut state = State { feature_level: feature_level::FILES, ..State::default() };
         put(&mut state, "plugins/a/b");
         put(&mut state, "plugins/a.txt");
-        let in_the_way = Err(FilePutRefusal::InTheWay("plugins/a/b".into()));
+        let in_the_way = Err(BucketUploadError::InTheWay("plugins/a/b".into()));
         assert_eq!(state.check_file_put("plugins/a", 0), in_the_way);
         assert_eq!(state.check_file_put("plugins/a/b/c", 0), in_the_way);
         for path in ["plugins/a/b", "plugins/a/bc", "plugins/ab"] {
             assert_eq!(state.check_file_put(path, FILE_BYTES_MAX), Ok(()), "{path}");
         }
         let too_large = state.check_file_put("plugins/c", FILE_BYTES_MAX + 1);
-        assert_eq!(too_large, Err(FilePutRefusal::TooLarge));
+        assert_eq!(too_large, Err(BucketUploadError::TooLarge));
     }
 
     #[test]
     fn a_full_list_takes_only_replacements() {
         let mut state = State { feature_level: feature_level::FILES, ..State::default() };
         (0..FILES_MAX).for_each(|number| put(&mut state, &format!("plugins/{number}")));
-        assert_eq!(state.check_file_put("plugins/new", 0), Err(FilePutRefusal::TooManyFiles));
+        assert_eq!(state.check_file_put("plugins/new", 0), Err(BucketUploadError::TooManyFiles));
         assert_eq!(state.check_file_put("plugins/7", 0), Ok(()));
     }
 
@@ -287,7 +289,10 @@ mod tests {
         let mut state = State::default();
         ["ml/a", "ml/b/c", "ml2/a", "ml.x/a"].into_iter().for_each(|path| put(&mut state, path));
         let before = state.files.clone();
-        state.apply_file_change(&FileChange::DeleteAll { bucket: "ml".into() }, &"11.2".into());
+        state.apply_file_change(
+            &BucketFileChange::DeleteAll { bucket: "ml".into() },
+            &"11.2".into(),
+        );
         assert_eq!(changed_paths(&before, &state.files), [Arc::from("ml/a"), Arc::from("ml/b/c")]);
     }
 }

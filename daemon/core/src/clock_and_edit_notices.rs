@@ -60,7 +60,7 @@ impl NodeClockOrConfigEditNotice {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SuspectClockOffsets {
+pub struct NodeClockSkewStatus {
     /// The clock's reported offset in seconds, while it is suspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspect_s: Option<i64>,

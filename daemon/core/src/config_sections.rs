@@ -160,7 +160,8 @@ pub fn find_section(name: &str) -> Option<&'static ConfigSectionSpec> {
 
 /// The sections that can be rolled back, each with the jobs that the caller must be authorized to
 /// run.
-pub fn restorable_sections() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+pub fn sections_allowing_rollback() -> impl Iterator<Item = (&'static str, &'static [&'static str])>
+{
     SECTIONS.iter().filter_map(|section| match section.rollback {
         ConfigRollbackRule::With(jobs) => Some((section.name, jobs)),
         _ => None,

@@ -18,7 +18,7 @@ pub const FULL_CONFIG_HINT: &str =
 /// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
 
-fn may_use_reserve(path: &ConfigPath) -> bool {
+fn may_exceed_size_limit(path: &ConfigPath) -> bool {
     let names: Vec<_> = path.segments().collect();
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
     match names[..] {
@@ -44,7 +44,8 @@ impl State {
         if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
             return Ok(changed);
         }
-        let fits_reserve = may_use_reserve(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
+        let fits_reserve =
+            may_exceed_size_limit(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
         if self.feature_level >= feature_level::ACCOUNTS
             && (bytes <= config.size_bytes() || fits_reserve)
         {

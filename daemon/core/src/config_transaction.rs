@@ -5,7 +5,7 @@ use crate::config_path::ConfigPath;
 use crate::config_tree::{self, ConfigTree, ConfigTreeError};
 use crate::config_validation::ConfigViolation;
 use crate::membership::MemberChange;
-use crate::raft_proposal::{ConfigPathRead, DerivedSecretRef, JobPlan, PlannedStateWrite};
+use crate::raft_proposal::{ConfigReadSetEntry, DerivedSecretRef, JobPlan, PlannedStateWrite};
 use crate::replicated_state::State;
 use crate::tree_diff;
 use serde_json::Value;
@@ -16,7 +16,7 @@ use tiebeam_proto::record::Change;
 
 /// A transaction on the configuration, from which a job's plan is built.
 #[derive(Clone, Debug)]
-pub struct ConfigDraft {
+pub struct ConfigTransaction {
     base: Arc<State>,
     config: ConfigTree,
     reads: BTreeMap<String, Option<u64>>,
@@ -26,10 +26,10 @@ pub struct ConfigDraft {
     member: Option<MemberChange>,
 }
 
-impl ConfigDraft {
+impl ConfigTransaction {
     /// Begins an empty transaction on the configuration of `base`.
-    pub fn new(base: Arc<State>) -> ConfigDraft {
-        ConfigDraft {
+    pub fn new(base: Arc<State>) -> ConfigTransaction {
+        ConfigTransaction {
             config: base.config.clone(),
             base,
             reads: BTreeMap::new(),
@@ -42,8 +42,8 @@ impl ConfigDraft {
 
     /// Returns the draft and leaves an empty one that is based on the same State.
     #[must_use]
-    pub fn take(&mut self) -> ConfigDraft {
-        let empty = ConfigDraft::new(self.base.clone());
+    pub fn take(&mut self) -> ConfigTransaction {
+        let empty = ConfigTransaction::new(self.base.clone());
         std::mem::replace(self, empty)
     }
 
@@ -59,7 +59,7 @@ impl ConfigDraft {
     }
 
     /// Adds a raft membership change to the writes. A draft holds at most one.
-    pub fn change_member(&mut self, change: MemberChange) {
+    pub fn set_membership_change(&mut self, change: MemberChange) {
         self.member = Some(change);
     }
 
@@ -143,13 +143,13 @@ impl ConfigDraft {
         });
         match written.collect::<Option<Vec<ConfigPath>>>() {
             Some(paths) => self.base.validate_changed_paths(&self.config, &paths),
-            None => self.base.evaluate_writes(&self.writes).map(drop),
+            None => self.base.stage_and_validate_writes(&self.writes).map(drop),
         }
     }
 
     fn into_plan(self, outcome: Outcome, error: Option<String>, output: Option<Value>) -> JobPlan {
         let reads =
-            self.reads.into_iter().map(|(path, seen)| ConfigPathRead { path, seen }).collect();
+            self.reads.into_iter().map(|(path, seen)| ConfigReadSetEntry { path, seen }).collect();
         let ok = outcome == Outcome::Ok;
         JobPlan {
             base_revision: self.base.revision,
@@ -179,12 +179,12 @@ impl ConfigDraft {
 
 /// Whether a user's value contains the key `$sealed` anywhere. That key is reserved for encrypted
 /// secrets.
-pub fn contains_sealed_key(value: &Value) -> bool {
+pub fn contains_secret_marker(value: &Value) -> bool {
     match value {
         Value::Object(object) => {
-            object.contains_key(config_tree::SEALED) || object.values().any(contains_sealed_key)
+            object.contains_key(config_tree::SEALED) || object.values().any(contains_secret_marker)
         }
-        Value::Array(list) => list.iter().any(contains_sealed_key),
+        Value::Array(list) => list.iter().any(contains_secret_marker),
         _ => false,
     }
 }

@@ -12,7 +12,7 @@
 
 mod error;
 mod redacted;
-mod stored_form;
+mod snapshot_format;
 
 use crate::config_path::{ConfigPath, can_round_trip_json};
 pub use error::ConfigTreeError;
@@ -72,17 +72,17 @@ pub struct ConfigMapNode {
 #[derive(Clone, Debug, PartialEq)]
 enum ConfigMapChildren {
     Narrow(OrdMap<ConfigMapKey, Arc<ConfigNode>>),
-    Wide { buckets: OrdMap<u8, ConfigChildBucket>, count: usize },
+    Wide { buckets: OrdMap<u8, ConfigMapHashBucket>, count: usize },
 }
 
 #[derive(Clone, Debug, Default)]
-struct ConfigChildBucket {
+struct ConfigMapHashBucket {
     children: OrdMap<ConfigMapKey, Arc<ConfigNode>>,
     hash: Hash,
 }
 
-impl PartialEq for ConfigChildBucket {
-    fn eq(&self, other: &ConfigChildBucket) -> bool {
+impl PartialEq for ConfigMapHashBucket {
+    fn eq(&self, other: &ConfigMapHashBucket) -> bool {
         self.hash == other.hash
     }
 }
@@ -305,7 +305,10 @@ impl ConfigMapChildren {
                 } else {
                     buckets.insert(
                         key,
-                        ConfigChildBucket { hash: hash_children(b"bucket\0", &children), children },
+                        ConfigMapHashBucket {
+                            hash: hash_children(b"bucket\0", &children),
+                            children,
+                        },
                     );
                 }
                 if count <= NARROW_MAX {
@@ -374,13 +377,13 @@ fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigNode>>) -> Config
     let buckets = parts
         .into_iter()
         .map(|(key, children)| {
-            (key, ConfigChildBucket { hash: hash_children(b"bucket\0", &children), children })
+            (key, ConfigMapHashBucket { hash: hash_children(b"bucket\0", &children), children })
         })
         .collect();
     ConfigMapChildren::Wide { buckets, count }
 }
 
-fn merge_buckets(buckets: &OrdMap<u8, ConfigChildBucket>) -> ConfigMapChildren {
+fn merge_buckets(buckets: &OrdMap<u8, ConfigMapHashBucket>) -> ConfigMapChildren {
     ConfigMapChildren::Narrow(
         buckets
             .values()

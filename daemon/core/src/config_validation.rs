@@ -40,7 +40,7 @@ fn violation(at: &ConfigPath, why: impl Into<String>) -> ConfigViolation {
 }
 
 /// Whether the text can name a user or a group: `^[a-z_][a-z0-9_-]{0,31}$`.
-pub fn is_account_name(text: &str) -> bool {
+pub fn is_posix_account_name(text: &str) -> bool {
     let bytes = text.as_bytes();
     let first = bytes.first().is_some_and(|b| b.is_ascii_lowercase() || *b == b'_');
     first
@@ -52,7 +52,7 @@ pub fn is_account_name(text: &str) -> bool {
 
 /// Whether the text can be a user's name. Unlike a group's, it may have `.` and `@`.
 pub fn is_user_name(text: &str) -> bool {
-    !text.starts_with(['.', '@']) && is_account_name(&text.replace(['.', '@'], "_"))
+    !text.starts_with(['.', '@']) && is_posix_account_name(&text.replace(['.', '@'], "_"))
 }
 
 /// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
@@ -75,7 +75,7 @@ pub fn validate_config(
     }
     if touched.contains("app") || touched.contains("schemas") {
         check_app_section(new, changes)?;
-        crate::feature_level::check_next_level_rule(new, level)?;
+        crate::feature_level::check_upgrade_test_rule(new, level)?;
     }
     Ok(())
 }
@@ -103,7 +103,7 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
     let groups = section_entries(tree, "groups");
     for (name, node) in &groups {
         let at = path(&["groups", name]);
-        let id = validated_account_id(&at, is_account_name(name), node)?;
+        let id = validated_account_id(&at, is_posix_account_name(name), node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the group id {id} belongs to {other}")));
         }
@@ -117,7 +117,7 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
     for (name, node) in section_entries(tree, "users") {
         let at = path(&["users", &name]);
         let is_modern = level >= crate::feature_level::API_TOKENS && is_user_name(&name);
-        let id = validated_account_id(&at, is_modern || is_account_name(&name), &node)?;
+        let id = validated_account_id(&at, is_modern || is_posix_account_name(&name), &node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the user id {id} belongs to {other}")));
         }
@@ -168,7 +168,7 @@ fn check_user(
 ///
 /// `root` gets no special treatment. Without a password it is usable only as uid 0 on a node, which
 /// does not give an operator a way to log in.
-pub fn administrators(
+pub fn admins_able_to_log_in(
     tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
 ) -> Vec<String> {
@@ -198,7 +198,7 @@ fn check_administrators(
     if !root_enabled {
         return Err(violation(&root, "root is built in: it cannot be deleted or disabled"));
     }
-    if administrators(tree, credentials).is_empty() {
+    if admins_able_to_log_in(tree, credentials).is_empty() {
         let why = "the last user who can administer cannot be deleted, disabled or stripped";
         return Err(violation(&path(&["users"]), why));
     }
@@ -252,7 +252,7 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Config
 pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked
-        .and_then(|()| tiebeam_schema::check_schema(&relax_secret_subschemas(schema)))
+        .and_then(|()| tiebeam_schema::check_schema(&allow_any_value_for_secrets(schema)))
         .map_err(invalid_schema_error(at))
 }
 
@@ -269,7 +269,7 @@ pub fn check_against_schema(
     schema: &Value,
     value: &Value,
 ) -> Result<(), ConfigViolation> {
-    let found = tiebeam_schema::first_schema_violation(&relax_secret_subschemas(schema), value);
+    let found = tiebeam_schema::first_schema_violation(&allow_any_value_for_secrets(schema), value);
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
         Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
@@ -366,16 +366,16 @@ pub fn collect_secret_paths(
     }
 }
 
-fn relax_secret_subschemas(schema: &Value) -> Value {
+fn allow_any_value_for_secrets(schema: &Value) -> Value {
     match schema {
         Value::Object(_) if is_secret(schema) => Value::Bool(true),
         Value::Object(object) => Value::Object(
             object
                 .iter()
-                .map(|(name, value)| (name.clone(), relax_secret_subschemas(value)))
+                .map(|(name, value)| (name.clone(), allow_any_value_for_secrets(value)))
                 .collect(),
         ),
-        Value::Array(list) => Value::Array(list.iter().map(relax_secret_subschemas).collect()),
+        Value::Array(list) => Value::Array(list.iter().map(allow_any_value_for_secrets).collect()),
         other => other.clone(),
     }
 }
@@ -388,10 +388,10 @@ mod tests {
     #[test]
     fn names_match_the_api_pattern() {
         for good in ["a", "_x", "alice-2", &"a".repeat(32)] {
-            assert!(is_account_name(good), "{good}");
+            assert!(is_posix_account_name(good), "{good}");
         }
         for bad in ["", "-x", "2a", "Alice", "a b", "a/b", "a\n", &"a".repeat(33)] {
-            assert!(!is_account_name(bad), "{bad}");
+            assert!(!is_posix_account_name(bad), "{bad}");
         }
     }
 

@@ -27,7 +27,7 @@ pub struct WalPosition {
 /// The instances whose reports decide an election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RequiredElectionReports {
+pub enum FailoverElectionRule {
     /// The report of `last`, or the reports of all of a `quorum` that is not empty.
     #[default]
     Usual,
@@ -61,7 +61,7 @@ pub struct DatabaseFailoverState {
     pub fork: WalPosition,
     /// The node that wins a tie.
     pub prefer: Option<u32>,
-    pub needs: RequiredElectionReports,
+    pub needs: FailoverElectionRule,
     /// The standbys that commits wait for. Any one of them is enough.
     pub synchronous: BTreeSet<u32>,
     /// Rises with each step that sets `synchronous`.
@@ -95,7 +95,7 @@ pub struct DatabaseFailoverState {
 #[serde(rename_all = "snake_case")]
 pub enum DatabaseFailoverStep {
     /// Begins an election in an epoch above both the current one and `above`.
-    Elect { prefer: Option<u32>, needs: RequiredElectionReports, above: u32, why: String },
+    Elect { prefer: Option<u32>, needs: FailoverElectionRule, above: u32, why: String },
     /// Ends the election with these reports, by node. A new base is above `highest_base`.
     Elected { reports: BTreeMap<u32, WalPosition>, highest_base: u64 },
     /// Replaces the synchronous standbys of `generation`.
@@ -124,7 +124,12 @@ pub struct DatabaseStepProposal {
 
 impl DatabaseFailoverState {
     /// The state of a new database, whose only instance has won the first epoch.
-    pub fn seeded(node: u32, timeline: u32, job: &str, index: u64) -> DatabaseFailoverState {
+    pub fn for_new_database(
+        node: u32,
+        timeline: u32,
+        job: &str,
+        index: u64,
+    ) -> DatabaseFailoverState {
         let epoch = timeline.saturating_add(1);
         DatabaseFailoverState {
             epoch,
@@ -141,9 +146,10 @@ impl DatabaseFailoverState {
     }
 
     /// The state after a reset, in which `node` has the only data of a new history.
-    pub fn reseeded(&self, node: u32, timeline: u32, job: &str, index: u64) -> Self {
+    pub fn after_data_reset(&self, node: u32, timeline: u32, job: &str, index: u64) -> Self {
         let base = index.max(self.base.saturating_add(1));
-        let seeded = DatabaseFailoverState::seeded(node, timeline.max(self.epoch), job, base);
+        let seeded =
+            DatabaseFailoverState::for_new_database(node, timeline.max(self.epoch), job, base);
         DatabaseFailoverState {
             fork: WalPosition { timeline, lsn: 0 },
             generation: self.generation + 1,
@@ -154,7 +160,7 @@ impl DatabaseFailoverState {
     }
 
     /// Whether `last` got its role with a new data directory, and not by a report.
-    pub fn is_last_seeded(&self) -> bool {
+    pub fn is_primary_freshly_initialized(&self) -> bool {
         self.fork.lsn == 0
     }
 
@@ -164,12 +170,12 @@ impl DatabaseFailoverState {
     }
 
     /// Whether the reports of these nodes decide a usual election.
-    pub fn is_decided_by(&self, has_reported: impl Fn(u32) -> bool) -> bool {
-        has_reported(self.last) || self.has_reports_of_quorum(&has_reported)
+    pub fn has_enough_election_reports(&self, has_reported: impl Fn(u32) -> bool) -> bool {
+        has_reported(self.last) || self.has_whole_quorum_reported(&has_reported)
     }
 
     /// Whether `quorum` is not empty and all of it has reported.
-    pub fn has_reports_of_quorum(&self, has_reported: impl Fn(u32) -> bool) -> bool {
+    pub fn has_whole_quorum_reported(&self, has_reported: impl Fn(u32) -> bool) -> bool {
         !self.quorum.is_empty() && self.quorum.iter().all(|node| has_reported(*node))
     }
 
@@ -180,10 +186,10 @@ impl DatabaseFailoverState {
         match step {
             DatabaseFailoverStep::Elect { prefer, needs, above, why } => {
                 let Some(epoch) = self.epoch.max(*above).checked_add(1) else { return false };
-                if self.held && *needs == RequiredElectionReports::Usual {
+                if self.held && *needs == FailoverElectionRule::Usual {
                     return false;
                 }
-                if !is_electing || *needs != RequiredElectionReports::Usual {
+                if !is_electing || *needs != FailoverElectionRule::Usual {
                     self.needs = *needs;
                 }
                 self.epoch = epoch;
@@ -197,7 +203,7 @@ impl DatabaseFailoverState {
             DatabaseFailoverStep::Elected { reports, highest_base } if is_electing => {
                 // Log indexes repeat if the same backup of the cluster is restored twice.
                 let new_base = index.max(highest_base.saturating_add(1));
-                return self.choose_winner(reports, new_base);
+                return self.elect_primary(reports, new_base);
             }
             DatabaseFailoverStep::Synchronous { generation, set } if is_current(generation) => {
                 // The old members stay in `quorum` until the new set is confirmed, because they may
@@ -229,9 +235,9 @@ impl DatabaseFailoverState {
         true
     }
 
-    fn choose_winner(&mut self, reports: &BTreeMap<u32, WalPosition>, new_base: u64) -> bool {
-        let is_usual = self.needs == RequiredElectionReports::Usual;
-        if is_usual && !self.is_decided_by(|node| reports.contains_key(&node)) {
+    fn elect_primary(&mut self, reports: &BTreeMap<u32, WalPosition>, new_base: u64) -> bool {
+        let is_usual = self.needs == FailoverElectionRule::Usual;
+        if is_usual && !self.has_enough_election_reports(|node| reports.contains_key(&node)) {
             return false;
         }
         let rank = |(node, position): &(&u32, &WalPosition)| {
@@ -255,7 +261,7 @@ impl DatabaseFailoverState {
         self.last = winner;
         self.won_epoch = self.epoch;
         self.fork = fork;
-        self.needs = RequiredElectionReports::Usual;
+        self.needs = FailoverElectionRule::Usual;
         self.generation += 1;
         true
     }
@@ -264,12 +270,12 @@ impl DatabaseFailoverState {
 #[cfg(test)]
 mod tests {
     use super::DatabaseFailoverStep::{Confirmed, Elect, Elected, Synchronous};
-    use super::RequiredElectionReports::{All, Any, Usual};
+    use super::FailoverElectionRule::{All, Any, Usual};
     use super::*;
 
     /// Node 11 is the primary, and `standbys` are confirmed.
     fn protected_by(standbys: &[u32]) -> DatabaseFailoverState {
-        let mut state = DatabaseFailoverState::seeded(11, 1, "11.1", 5);
+        let mut state = DatabaseFailoverState::for_new_database(11, 1, "11.1", 5);
         let set = standbys.iter().copied().collect();
         assert!(state.apply_step(&Synchronous { generation: 1, set }, 6));
         assert!(state.quorum.is_empty());
@@ -277,7 +283,7 @@ mod tests {
         state
     }
 
-    fn elect(needs: RequiredElectionReports) -> DatabaseFailoverStep {
+    fn elect(needs: FailoverElectionRule) -> DatabaseFailoverStep {
         Elect { prefer: None, needs, above: 0, why: String::new() }
     }
 

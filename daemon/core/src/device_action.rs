@@ -26,7 +26,7 @@ pub const EXPIRED: &str = "expired";
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobPermitsAndDeviceAction {
+pub struct JobPermitScope {
     /// The ids of the caller's permits (rights to perform device actions) that cover the call.
     pub permits: Vec<u64>,
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
@@ -87,7 +87,7 @@ pub struct PastDeviceAction {
 
 impl PastDeviceAction {
     /// The cluster node that this device action may still take down.
-    pub fn member_at_risk(&self, clock_us: u64) -> Option<u32> {
+    pub fn node_at_risk_of_outage(&self, clock_us: u64) -> Option<u32> {
         let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
         self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
     }
@@ -119,12 +119,12 @@ impl Job {
 
     /// Whether the log records that the job is about to send, or has sent, a request to the device
     /// itself.
-    pub fn has_device_request_intent(&self) -> bool {
+    pub fn has_logged_device_request(&self) -> bool {
         self.commands.iter().any(|command| command.terms.counts)
     }
 
     /// This job's key among the child jobs of `parent`, if it is one of them.
-    pub fn child_key(&self, parent: &Job) -> Option<&str> {
+    pub fn key_within_parent(&self, parent: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
     }
 }
@@ -162,6 +162,6 @@ impl State {
 
     /// The live child job of `parent` with this key, if any.
     pub fn live_child_by_key(&self, parent: &Job, key: &str) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.child_key(parent) == Some(key))
+        self.jobs.values().find(|job| job.key_within_parent(parent) == Some(key))
     }
 }

@@ -1,12 +1,12 @@
 //! Permits, which authorize specific jobs on specific devices or paths of the configuration.
 //!
 //! When a call is admitted, the permits that authorize it are stored in the call's
-//! [`JobPermitsAndDeviceAction`]. The actions and devices of a permit never change. When the log
+//! [`JobPermitScope`]. The actions and devices of a permit never change. When the log
 //! entry is applied, the state machine checks that one of those permits is still valid and counts
 //! one use of it, so two masters cannot both spend the same remaining use.
 
 use crate::credential_expiry::ClusterAndWallTime;
-use crate::device_action::JobPermitsAndDeviceAction;
+use crate::device_action::JobPermitScope;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -109,11 +109,7 @@ impl State {
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
     /// ones.
-    pub(crate) fn find_covering_permit(
-        &self,
-        user: &str,
-        scope: &JobPermitsAndDeviceAction,
-    ) -> Option<u64> {
+    pub(crate) fn find_covering_permit(&self, user: &str, scope: &JobPermitScope) -> Option<u64> {
         let covering = self.valid_user_permits(user, self.last_entry_time());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))

@@ -79,7 +79,7 @@ impl State {
     }
 
     /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
-    pub(crate) fn locks_kept_in_doubt(
+    pub(crate) fn locks_to_keep_in_doubt(
         &self,
         locks: &[JobPathLock],
         nodes: &[u32],
@@ -95,7 +95,10 @@ impl State {
 
 /// Validates the configuration's `app` section with a test-only rule, which simulates a rule of the
 /// next version.
-pub(crate) fn check_next_level_rule(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
+pub(crate) fn check_upgrade_test_rule(
+    tree: &ConfigTree,
+    level: u32,
+) -> Result<(), ConfigViolation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());
     }

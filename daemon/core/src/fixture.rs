@@ -6,7 +6,7 @@ use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::initial_state::InitialClusterParams;
 use crate::raft_proposal::{
     Body, CommandEnded, CommandRunIntent, JobSubmission, Proposal, RaftProposalHeader,
-    RequiredRights,
+    RequiredJobRights,
 };
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub fn config_set_submission(state: &State) -> JobSubmission {
         inputs: None,
         request: Arc::default(),
         request_key: None,
-        needs: Arc::new(RequiredRights { everyone: true, ..RequiredRights::default() }),
+        needs: Arc::new(RequiredJobRights { everyone: true, ..RequiredJobRights::default() }),
         locks: Arc::default(),
         master: 11,
         term: 1,

@@ -48,7 +48,7 @@ pub enum RequestIdLookup {
 impl UsedRequestIdTable {
     /// Looks up `user`'s key.
     pub fn look_up(&self, user: &str, key: &IdempotencyKeyAndDigest) -> RequestIdLookup {
-        match self.used.get(table_key(user, &key.key).as_str()) {
+        match self.used.get(user_scoped_key(user, &key.key).as_str()) {
             Some(used) if used.digest == key.digest => RequestIdLookup::Same(used.job.clone()),
             Some(_) => RequestIdLookup::Other,
             None => RequestIdLookup::New,
@@ -78,7 +78,7 @@ impl UsedRequestIdTable {
         clock_us: u64,
         wall: Time,
     ) {
-        let name: Arc<str> = Arc::from(table_key(user, &key.key));
+        let name: Arc<str> = Arc::from(user_scoped_key(user, &key.key));
         let number = self.next;
         self.next += 1;
         let used = UsedRequestId {
@@ -123,7 +123,7 @@ impl UsedRequestIdTable {
 
 /// The table key for a user's request id. User names contain no space, so table keys cannot
 /// collide.
-fn table_key(user: &str, key: &str) -> String {
+fn user_scoped_key(user: &str, key: &str) -> String {
     format!("{user} {key}")
 }
 

@@ -4,7 +4,7 @@
 //! repeats a parameter's value, because it may be a misplaced secret.
 
 use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
-use crate::config_validation::{is_account_name, is_user_name};
+use crate::config_validation::{is_posix_account_name, is_user_name};
 use crate::feature_level;
 use crate::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
@@ -57,7 +57,7 @@ impl JobCallOptions {
     /// argument.
     pub fn parse(value: &Value) -> Result<JobCallOptions, RpcError> {
         let object = match value {
-            _ if is_absent_map(value) => return Ok(JobCallOptions::default()),
+            _ if is_null_or_empty_list(value) => return Ok(JobCallOptions::default()),
             Value::Object(object) => object,
             _ => {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "kwargs must be a map")
@@ -106,7 +106,7 @@ impl JobCallOptions {
 
 /// Whether an optional map is absent. An empty list counts too, because PHP encodes an empty map as
 /// a list.
-fn is_absent_map(value: &Value) -> bool {
+fn is_null_or_empty_list(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
@@ -124,7 +124,7 @@ const fn wrong_type_suffix(value: &Value) -> &'static str {
 
 fn parse_params_map(value: &Value) -> Result<Map<String, Value>, RpcError> {
     match value {
-        _ if is_absent_map(value) => Ok(Map::new()),
+        _ if is_null_or_empty_list(value) => Ok(Map::new()),
         Value::Object(object) => Ok(object.clone()),
         _ => {
             Err(invalid_parameter_error("params", "`params` must be a map of the job's parameters"))
@@ -205,7 +205,7 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
             "reason",
             format!("`reason` may have {REASON_BYTES_MAX} bytes"),
         )),
-        Value::String(text) if text.chars().any(is_forbidden_control) => {
+        Value::String(text) if text.chars().any(is_forbidden_control_char) => {
             let must = "a string without control characters other than tabs and line ends";
             Err(invalid_parameter_error("reason", format!("`reason` must be {must}")))
         }
@@ -215,7 +215,7 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
 }
 
 /// Refuses the kwargs that a member at this feature level could misread.
-pub fn check_kwargs_supported(
+pub fn check_options_fit_feature_level(
     declaration: &JobDeclaration,
     kwargs: &JobCallOptions,
     level: u32,
@@ -242,7 +242,10 @@ pub fn check_kwargs_supported(
 }
 
 /// Checks the kwargs that depend on the job's kind and declaration.
-pub fn check_kwargs(declaration: &JobDeclaration, kwargs: &JobCallOptions) -> Result<(), RpcError> {
+pub fn check_options_fit_job(
+    declaration: &JobDeclaration,
+    kwargs: &JobCallOptions,
+) -> Result<(), RpcError> {
     if kwargs.volatile && declaration.kind != Kind::Read {
         return Err(invalid_parameter_error("volatile", "only read jobs can be volatile")
             .hint("leave `volatile` out: every change has a record"));
@@ -321,14 +324,14 @@ pub fn check_params(
     }
     (declaration.precheck)(&params)?;
     if let Some(job) = declaration.plugin {
-        job.check_values(&params)?;
+        job.validate_param_values(&params)?;
     }
     Ok(params)
 }
 
 /// Returns a warning for each number or boolean that arrived in place of a string. The caller's
 /// parser may have turned `010` into 8. The warnings omit the values, because they may be secrets.
-pub fn non_string_warnings(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
+pub fn warn_about_non_string_values(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
     fn has_number_or_bool(value: &Value) -> bool {
         match value {
             Value::Number(_) | Value::Bool(_) => true,
@@ -385,13 +388,13 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
         ParamType::Line if text.is_none_or(|t| t.chars().any(char::is_control)) => {
             type_error("a string of one line without control characters")
         }
-        ParamType::Text if text.is_none_or(|t| t.chars().any(is_forbidden_control)) => {
+        ParamType::Text if text.is_none_or(|t| t.chars().any(is_forbidden_control_char)) => {
             type_error("a string without control characters other than tabs and line ends")
         }
         ParamType::UserName if !text.is_some_and(is_user_name) => {
             type_error("a name: ^[a-z_][a-z0-9_.@-]{0,31}$")
         }
-        ParamType::Name if !text.is_some_and(is_account_name) => {
+        ParamType::Name if !text.is_some_and(is_posix_account_name) => {
             type_error("a name: ^[a-z_][a-z0-9_-]{0,31}$")
         }
         ParamType::Path => match text.map(ConfigPath::parse) {
@@ -425,12 +428,12 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
             let texts = coerce_string_list(value, |c| c == '\0');
             texts.map_or_else(|| type_error("a list of strings without zero bytes"), Ok)
         }
-        ParamType::TextDict if is_absent_map(value) => Ok(Value::Object(Map::new())),
+        ParamType::TextDict if is_null_or_empty_list(value) => Ok(Value::Object(Map::new())),
         ParamType::TextDict => match value.as_object() {
             Some(members) => coerce_string_map(param, members),
             None => type_error("a map of strings"),
         },
-        ParamType::Dict if is_absent_map(value) => Ok(Value::Object(Map::new())),
+        ParamType::Dict if is_null_or_empty_list(value) => Ok(Value::Object(Map::new())),
         ParamType::Dict if !value.is_object() => type_error("a map"),
         ParamType::Nodes => coerce_node_list(value)
             .map_or_else(|| type_error("a node id, name or a list of them"), Ok),
@@ -438,7 +441,7 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
     }
 }
 
-fn is_forbidden_control(c: char) -> bool {
+fn is_forbidden_control_char(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\r' | '\t')
 }
 
@@ -600,7 +603,7 @@ mod tests {
     #[test]
     fn only_reads_are_volatile() {
         let kwargs = JobCallOptions { volatile: true, ..JobCallOptions::default() };
-        assert!(check_kwargs(&DECLARATION, &kwargs).is_err());
-        assert!(check_kwargs(&JobDeclaration::READ, &kwargs).is_ok());
+        assert!(check_options_fit_job(&DECLARATION, &kwargs).is_err());
+        assert!(check_options_fit_job(&JobDeclaration::READ, &kwargs).is_ok());
     }
 }

@@ -3,7 +3,7 @@
 //! A declaration is static, and apply never reads it. Values that depend on it are computed at
 //! submission and stored in the log entry.
 
-use crate::device_action::JobPermitsAndDeviceAction;
+use crate::device_action::JobPermitScope;
 use crate::job_targets::JobTargets;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
@@ -224,7 +224,7 @@ pub struct JobDeclaration {
     pub state_check: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
-    pub scope: Option<fn(&State, CallingUserAndTime<'_>, &Params) -> JobPermitsAndDeviceAction>,
+    pub scope: Option<fn(&State, CallingUserAndTime<'_>, &Params) -> JobPermitScope>,
     /// Whether the function of a job of kind `act` previews its work in a dry run. Otherwise a dry
     /// run does not call the function, and shows only the targets.
     pub has_preview: bool,
@@ -301,12 +301,12 @@ impl JobDeclaration {
     };
 
     /// The locks of a call, whether the job is built in or a plug-in's.
-    pub fn locks_of_call(&self, state: &State, params: &Params) -> Vec<JobPathLock> {
+    pub fn required_locks(&self, state: &State, params: &Params) -> Vec<JobPathLock> {
         self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
     }
 
     /// The declared deadline. A plug-in's job with batches gets its time limit once for each node.
-    pub fn deadline_of_call(&self, state: &State, params: &Params) -> Option<u64> {
+    pub fn declared_deadline_s(&self, state: &State, params: &Params) -> Option<u64> {
         let batches = if params.contains_key("batch") { state.members.len() as u64 } else { 1 };
         let timeout_s = self.plugin.map_or(0, |job| job.spec.timeout_s);
         self.deadline_s.map(|deadline_s| deadline_s + batches.saturating_sub(1) * timeout_s)

@@ -20,7 +20,7 @@ impl JobTargets {
 
     /// Adds the configuration entry with these path segments to `uses`, if it exists.
     #[must_use]
-    pub fn using(mut self, state: &State, segments: &[&str]) -> JobTargets {
+    pub fn with_config_dependency(mut self, state: &State, segments: &[&str]) -> JobTargets {
         if let Some(entry) = state.config.get_by_segments(segments) {
             self.uses.insert(path(segments).as_str().to_owned(), entry.revision());
         }

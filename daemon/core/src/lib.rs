@@ -35,7 +35,7 @@ pub mod general_settings;
 pub mod idempotency_keys;
 pub mod initial_state;
 pub mod job_call_validation;
-pub mod job_controls;
+pub mod job_change_control;
 pub mod job_declaration;
 pub mod job_scheduling;
 pub mod job_targets;

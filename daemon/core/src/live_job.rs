@@ -1,9 +1,9 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
 use crate::device_action::DeviceCommandFlags;
-use crate::job_controls::JobControls;
+use crate::job_change_control::JobChangeControlOptions;
 use crate::path_lock::JobPathLock;
-use crate::raft_proposal::{JobSubmission, RequiredRights};
+use crate::raft_proposal::{JobSubmission, RequiredJobRights};
 use crate::saved_plans::PlanToApply;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct Job {
     /// The record so far, which is archived at the end.
     pub record: Arc<JobRecord>,
     pub stage: Stage,
-    pub needs: Arc<RequiredRights>,
+    pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds or waits for.
     pub locks: Arc<[JobPathLock]>,
     /// The encrypted parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
@@ -49,7 +49,7 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Arc<JobControls>>,
+    pub controls: Option<Arc<JobChangeControlOptions>>,
 }
 
 /// A command that a job runs on a node, tracked from the moment its intent entry is in the log.
@@ -195,7 +195,7 @@ impl Job {
     }
 
     /// Sets one member of the record's `result_plan`.
-    pub(crate) fn add_to_result_plan(&mut self, key: &str, value: Value) {
+    pub(crate) fn set_result_plan_field(&mut self, key: &str, value: Value) {
         self.record_mut().result.result_plan.get_or_insert_default()[key] = value;
     }
 
@@ -232,7 +232,7 @@ impl Job {
 
     /// The job's commands that were announced in the raft log (by an intent entry) and have not
     /// ended.
-    pub fn open_commands(&self) -> impl Iterator<Item = &JobNodeCommand> {
+    pub fn unfinished_commands(&self) -> impl Iterator<Item = &JobNodeCommand> {
         self.commands.iter().filter(|command| !command.ended)
     }
 }

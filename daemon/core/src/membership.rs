@@ -178,7 +178,7 @@ impl State {
 
     /// The raft ids of the voters that joined before the member `raft_id`. A node that went offline
     /// before that member joined does not know the member, but may know these older voters.
-    pub fn earlier_voters(&self, raft_id: u64) -> impl Iterator<Item = u64> {
+    pub fn voters_joined_before(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)
     }

@@ -18,14 +18,14 @@ pub struct AuditObservationBatch {
     pub node: u32,
     /// The name of the spool file.
     pub file: String,
-    pub rows: Vec<SpooledObservation>,
+    pub rows: Vec<SpooledAuditObservation>,
     /// The node's clock when it sent the rows.
     pub sent: Time,
 }
 
 /// A numbered observation in a node's spool file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SpooledObservation {
+pub struct SpooledAuditObservation {
     /// The row's number, which increases within a file.
     pub number: u64,
     /// The node's applied index at the time of the observation.
@@ -67,7 +67,7 @@ pub struct NodeObservedClusterEvent {
 /// The position of the last observation from a node's spool file that the replicated state has
 /// applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObservationCursor {
+pub struct AuditSpoolCursor {
     /// The name of the spool file.
     pub file: String,
     /// The number of the last row.

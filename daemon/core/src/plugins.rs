@@ -3,7 +3,7 @@
 //! The entry `plugins/NAME` has the declaration and the archive's SHA-256. So every member lists
 //! the jobs from its State, and the diff of an update shows new rights.
 
-use crate::bucket_files::FileContent;
+use crate::bucket_files::FileDigestAndSize;
 use crate::config_tree::ConfigTree;
 use crate::file_digest::FileDigest;
 use crate::job_declaration::Params;
@@ -59,19 +59,19 @@ pub fn plugin_names(config: &ConfigTree) -> Vec<String> {
 }
 
 /// The archive of a plug-in. It is cheaper to read than the whole entry.
-pub fn plugin_archive(config: &ConfigTree, name: &str) -> Option<FileContent> {
+pub fn plugin_archive(config: &ConfigTree, name: &str) -> Option<FileDigestAndSize> {
     let entry = config.get_by_segments(&[SECTION, name])?;
     let sha256 = FileDigest::parse(entry.string_field("sha256")?)?;
-    Some(FileContent { sha256, bytes: entry.leaf_child_value("bytes")?.as_u64()? })
+    Some(FileDigestAndSize { sha256, bytes: entry.leaf_child_value("bytes")?.as_u64()? })
 }
 
-pub fn plugin_archives(config: &ConfigTree) -> Vec<FileContent> {
+pub fn plugin_archives(config: &ConfigTree) -> Vec<FileDigestAndSize> {
     plugin_names(config).iter().filter_map(|name| plugin_archive(config, name)).collect()
 }
 
 impl InstalledPluginJob {
     /// Returns `None` if the template has the placeholder of an absent parameter.
-    fn expand(&self, template: &str, params: &Params) -> Option<String> {
+    fn expand_placeholders(&self, template: &str, params: &Params) -> Option<String> {
         let value_of = |key: &str| {
             self.spec.params.iter().find(|param| param.name == key)?;
             Some(match params.get(key) {
@@ -87,10 +87,10 @@ impl InstalledPluginJob {
     ///
     /// # Errors
     /// A value would begin an argument with `-`.
-    pub fn arguments(&self, params: &Params) -> Result<Vec<String>, RpcError> {
+    pub fn build_command_line(&self, params: &Params) -> Result<Vec<String>, RpcError> {
         let mut arguments = Vec::new();
         for template in &self.spec.run {
-            let Some(argument) = self.expand(template, params) else { continue };
+            let Some(argument) = self.expand_placeholders(template, params) else { continue };
             if placeholders::injects_option(template, &argument) {
                 let name = template.trim_start_matches('{').split('}').next().unwrap_or_default();
                 let why = "it may not begin with `-`, because the program would read an option";
@@ -103,16 +103,19 @@ impl InstalledPluginJob {
 
     /// # Errors
     /// A value cannot be part of an argument or of a lock.
-    pub fn check_values(&self, params: &Params) -> Result<(), RpcError> {
+    pub fn validate_param_values(&self, params: &Params) -> Result<(), RpcError> {
         for name in params.keys() {
             let placeholder = format!("{{{name}}}");
             let is_in_lock = self.spec.locks.iter().flatten().any(|it| it.contains(&placeholder));
-            let text = self.expand(&placeholder, params).filter(|_| is_in_lock).unwrap_or_default();
+            let text = self
+                .expand_placeholders(&placeholder, params)
+                .filter(|_| is_in_lock)
+                .unwrap_or_default();
             if text.len() > LOCK_VALUE_BYTES_MAX || text.contains(char::is_control) {
                 return Err(RpcError::invalid(name, "it must be one line of 255 bytes at most"));
             }
         }
-        self.arguments(params).map(drop)
+        self.build_command_line(params).map(drop)
     }
 
     /// A lock ends before its first absent parameter, and so covers every value of it.
@@ -121,7 +124,7 @@ impl InstalledPluginJob {
         let by_default = (self.spec.kind == PluginJobKind::Act).then(|| self.name.clone());
         let patterns = self.spec.locks.clone().unwrap_or_else(|| Vec::from_iter(by_default));
         let lock = |pattern: &String| {
-            let names = pattern.split('/').map_while(|name| self.expand(name, params));
+            let names = pattern.split('/').map_while(|name| self.expand_placeholders(name, params));
             let names = names.filter(|name| !name.is_empty());
             JobPathLock::write(
                 names.fold(format!("plugin/{plugin}"), |path, name| path + "/" + &name),
@@ -157,14 +160,17 @@ mod tests {
             (json!({"site": "{page}"}), "put|{page}|{print}", "site/{page}"),
             (json!({"page": 2}), "put|--page=2|{print}", "site"),
         ] {
-            assert_eq!(job.arguments(&params(given.clone())).unwrap().join("|"), arguments);
+            assert_eq!(
+                job.build_command_line(&params(given.clone())).unwrap().join("|"),
+                arguments
+            );
             assert_eq!(
                 job.locks(&params(given)),
                 [JobPathLock::write(format!("plugin/wiki/{lock}"))]
             );
         }
         for site in ["-rf", "a\nb", &"a/".repeat(128)] {
-            let error = job.check_values(&params(json!({"site": site}))).unwrap_err();
+            let error = job.validate_param_values(&params(json!({"site": site}))).unwrap_err();
             assert_eq!(error.field.as_deref(), Some("site"));
         }
     }

@@ -11,7 +11,7 @@
 
 use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceCommandFlags, JobPermitsAndDeviceAction};
+use crate::device_action::{DeviceCommandFlags, JobPermitScope};
 use crate::device_permit::Permit;
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
 use crate::node_observation::AuditObservationBatch;
@@ -49,7 +49,7 @@ pub struct Proposal {
 
 /// The rights that a job's declaration required when the job was submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequiredRights {
+pub struct RequiredJobRights {
     /// Users by name.
     #[serde(default)]
     pub users: Vec<String>,
@@ -64,7 +64,7 @@ pub struct RequiredRights {
     pub everyone: bool,
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Box<JobPermitsAndDeviceAction>>,
+    pub scope: Option<Box<JobPermitScope>>,
     /// The bucket whose login `w` may run the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
@@ -108,7 +108,7 @@ pub struct JobSubmission {
     /// The idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_key: Option<IdempotencyKeyAndDigest>,
-    pub needs: Arc<RequiredRights>,
+    pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds while it runs.
     pub locks: Arc<[JobPathLock]>,
     /// The node id of the master that accepted the submission.
@@ -124,12 +124,12 @@ pub struct JobSubmission {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::JobStartWindow>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Arc<crate::job_controls::JobControls>>,
+    pub controls: Option<Arc<crate::job_change_control::JobChangeControlOptions>>,
 }
 
 /// A configuration path that a job function read, recorded to detect conflicting changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConfigPathRead {
+pub struct ConfigReadSetEntry {
     pub path: String,
     /// The path's revision when it was read; `None` if the path did not exist.
     pub seen: Option<u64>,
@@ -200,7 +200,7 @@ pub enum PlannedStateWrite {
         job: String,
     },
     /// Changes the list of the buckets' files. A plan has one such write at most.
-    File { change: crate::bucket_files::FileChange },
+    File { change: crate::bucket_files::BucketFileChange },
 }
 
 /// The inputs needed to derive a secret in a job's output again, so that the secret itself is not
@@ -234,7 +234,7 @@ pub struct JobPlan {
     pub base_revision: u64,
     /// Every path that the job function read.
     #[serde(default)]
-    pub reads: Vec<ConfigPathRead>,
+    pub reads: Vec<ConfigReadSetEntry>,
     /// The writes; empty unless the outcome is ok.
     #[serde(default)]
     pub writes: Vec<PlannedStateWrite>,
@@ -430,7 +430,7 @@ bodies! {
     /// The wall clock was corrected, so the schedules count from now.
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
     /// An API token was used.
-    TokenUsed(crate::api_tokens::ApiTokenUse) = 26,
+    TokenUsed(crate::api_tokens::ApiTokenUsedProposal) = 26,
 }
 
 /// Expires a device request whose result was never reported.
@@ -614,7 +614,7 @@ fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, RaftProposalHeader) {
 
 impl Proposal {
     /// Returns the target feature level if the encoded entry raises the cluster's feature level.
-    pub fn peek_raised_level(entry: &[u8]) -> Option<u32> {
+    pub fn peek_raised_feature_level(entry: &[u8]) -> Option<u32> {
         let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
         let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
         is_raise.then(|| {
@@ -638,7 +638,7 @@ impl Proposal {
     }
 
     /// The replacement for an entry that cannot be applied.
-    pub fn skip_marker_for(old: &[u8]) -> Proposal {
+    pub fn placeholder_for_skipped_entry(old: &[u8]) -> Proposal {
         let head =
             old.first_chunk::<HEADER_BYTES>().filter(|head| head[0] == FORMAT).map(decode_header);
         let unreadable = RaftProposalHeader { wall: Time(0), elapsed_us: 0, proposer: 0 };
@@ -676,13 +676,13 @@ mod tests {
         let mut newer = bytes.clone();
         newer[1] = 250;
         assert!(matches!(Proposal::decode(&newer), Err(ProposalDecodeError::UnknownNumber(250))));
-        let skipped = Proposal::skip_marker_for(&newer);
+        let skipped = Proposal::placeholder_for_skipped_entry(&newer);
         assert_eq!(skipped.header, header);
         assert!(matches!(&skipped.body, Body::Skipped(body) if body.number == 250));
         assert_eq!(Proposal::decode(&skipped.encode()).unwrap(), skipped);
         newer[0] = 9;
         assert!(matches!(Proposal::decode(&newer), Err(ProposalDecodeError::Format(9))));
-        let unknown = Proposal::skip_marker_for(&newer);
+        let unknown = Proposal::placeholder_for_skipped_entry(&newer);
         assert!(matches!(&unknown.body, Body::Skipped(body) if body.number == 0));
     }
 }

@@ -11,7 +11,7 @@ use crate::device_permit::DevicePermitTable;
 use crate::idempotency_keys::UsedRequestIdTable;
 use crate::live_job::Job;
 use crate::path_lock::{HeldJobLockTable, JobPathLock};
-use crate::raft_proposal::RequiredRights;
+use crate::raft_proposal::RequiredJobRights;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -204,10 +204,10 @@ pub struct State {
     pub shared_key: ClusterKeyStatus,
     /// Suspect and accepted wall clocks, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub clocks: OrdMap<u32, crate::clock_and_edit_notices::SuspectClockOffsets>,
+    pub clocks: OrdMap<u32, crate::clock_and_edit_notices::NodeClockSkewStatus>,
     /// For each node, the position of the last applied observation (login or event) from that node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub told: OrdMap<u32, crate::node_observation::ObservationCursor>,
+    pub told: OrdMap<u32, crate::node_observation::AuditSpoolCursor>,
     /// Tokens with which nodes may join, by id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub join_tokens: OrdMap<Arc<str>, crate::membership::JoinToken>,
@@ -219,7 +219,7 @@ pub struct State {
     pub api_tokens: crate::api_tokens::ApiTokens,
     /// The last rollout of each template.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub rollouts: OrdMap<String, crate::templates::LastRollout>,
+    pub rollouts: OrdMap<String, crate::templates::LastTemplateRollout>,
     /// The most recent actions on each device.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
@@ -358,8 +358,8 @@ impl State {
 
     /// The revision of a user's entry. Any change to the entry invalidates the user's tokens.
     pub fn user_entry_revision(&self, user: &str) -> Option<u64> {
-        match bucket_files::bucket_of_login(user) {
-            Some(bucket) => self.write_login_revision(bucket),
+        match bucket_files::bucket_of_history_user(user) {
+            Some(bucket) => self.bucket_write_password_revision(bucket),
             None => self.config.get_by_segments(&["users", user]).map(|node| node.revision()),
         }
     }
@@ -371,8 +371,8 @@ impl State {
 
     /// Whether the user exists and may log in.
     pub fn is_user_enabled(&self, user: &str) -> bool {
-        match bucket_files::bucket_of_login(user) {
-            Some(bucket) => self.write_login_revision(bucket).is_some(),
+        match bucket_files::bucket_of_history_user(user) {
+            Some(bucket) => self.bucket_write_password_revision(bucket).is_some(),
             None => self.user_field(user, "login_enabled") == Some(&Value::Bool(true)),
         }
     }
@@ -398,7 +398,7 @@ impl State {
     pub fn authorize<'a>(
         &self,
         user: &'a str,
-        needs: &'a RequiredRights,
+        needs: &'a RequiredJobRights,
     ) -> Result<MatchedAccessRule<'a>, AccessDenied> {
         if self.user_entry_revision(user).is_none() {
             return Err(AccessDenied::NoSuchUser(user.to_owned()));
@@ -406,10 +406,10 @@ impl State {
         if !self.is_user_enabled(user) {
             return Err(AccessDenied::Disabled(user.to_owned()));
         }
-        if let Some(bucket) = bucket_files::bucket_of_login(user) {
+        if let Some(bucket) = bucket_files::bucket_of_history_user(user) {
             return match needs.bucket.as_deref() == Some(bucket) {
                 true => Ok(MatchedAccessRule::User(user)),
-                false => Err(not_allowed(user, needs)),
+                false => Err(not_allowed_error(user, needs)),
             };
         }
         if needs.everyone {
@@ -433,7 +433,7 @@ impl State {
             .or_else(permit)
         {
             Some(rule) => Ok(rule),
-            None => Err(not_allowed(user, needs)),
+            None => Err(not_allowed_error(user, needs)),
         }
     }
 
@@ -460,7 +460,7 @@ impl State {
     }
 }
 
-fn not_allowed(user: &str, needs: &RequiredRights) -> AccessDenied {
+fn not_allowed_error(user: &str, needs: &RequiredJobRights) -> AccessDenied {
     let mut allowed: Vec<String> = needs.users.iter().map(|user| format!("user {user}")).collect();
     allowed.extend(needs.groups.iter().map(|group| format!("group {group}")));
     if needs.self_user.is_some() {

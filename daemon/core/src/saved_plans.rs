@@ -48,7 +48,7 @@ pub struct PlanToApply {
 pub struct PlanFingerprint(BTreeMap<String, String>);
 
 impl PlanFingerprint {
-    pub fn of_diff(changes: &[Change]) -> PlanFingerprint {
+    pub fn from_config_diff(changes: &[Change]) -> PlanFingerprint {
         let entry = |change: &Change| {
             let at = ConfigPath::from_unchecked(&change.path);
             let value = change.value.as_ref().map(|value| without_generated_values(&at, value));
@@ -58,7 +58,7 @@ impl PlanFingerprint {
         PlanFingerprint(changes.iter().map(entry).collect())
     }
 
-    pub fn of_targets(targets: &JobTargets) -> PlanFingerprint {
+    pub fn from_job_targets(targets: &JobTargets) -> PlanFingerprint {
         let nodes = targets.nodes.iter().map(|node| format!("node {node}"));
         let devices = targets.devices.iter().map(|device| format!("device {device}"));
         let names = nodes.chain(devices).map(|name| (name, String::new()));
@@ -67,11 +67,11 @@ impl PlanFingerprint {
     }
 
     /// The fingerprint of a dry run's record. `None` if the record is no saved plan.
-    pub fn of_record(record: &JobRecord) -> Option<PlanFingerprint> {
+    pub fn from_dry_run_record(record: &JobRecord) -> Option<PlanFingerprint> {
         let plan = record.result.result_plan.as_ref().filter(|plan| plan["plan"] == *record.job)?;
         match plan.get("targets") {
-            Some(targets) => Some(Self::of_targets(&JobTargets::deserialize(targets).ok()?)),
-            None => Some(Self::of_diff(&Vec::deserialize(&plan["diff"]).ok()?)),
+            Some(targets) => Some(Self::from_job_targets(&JobTargets::deserialize(targets).ok()?)),
+            None => Some(Self::from_config_diff(&Vec::deserialize(&plan["diff"]).ok()?)),
         }
     }
 }
@@ -82,7 +82,7 @@ fn without_generated_values(at: &ConfigPath, value: &Value) -> Value {
     let is_generated = |(section, key): &(&str, &str)| {
         at.section() == *section && at.depth() == 3 && at.segments().last().as_deref() == Some(key)
     };
-    if is_concealed(value) || GENERATED_FIELDS.iter().any(is_generated) {
+    if is_redacted_secret(value) || GENERATED_FIELDS.iter().any(is_generated) {
         return Value::Null;
     }
     let Value::Object(members) = value else { return value.clone() };
@@ -93,7 +93,7 @@ fn without_generated_values(at: &ConfigPath, value: &Value) -> Value {
 }
 
 /// Whether a value of a record stands for a secret.
-pub fn is_concealed(value: &Value) -> bool {
+pub fn is_redacted_secret(value: &Value) -> bool {
     let only = value.as_object().filter(|members| members.len() == 1);
     let text = only.and_then(|members| members.get("secret")?.as_str());
     text.is_some_and(|text| text == "withheld" || text.starts_with("sha256:"))
@@ -114,10 +114,10 @@ impl PlanToApply {
             (true, false) => format!("{name} is no longer affected"),
             (false, _) => format!("{name} would be affected too"),
         };
-        Err(self.stale_message(&difference))
+        Err(self.stale_plan_message(&difference))
     }
 
-    pub fn stale_message(&self, difference: &str) -> String {
+    pub fn stale_plan_message(&self, difference: &str) -> String {
         format!("the plan {} is stale: {difference}; nothing was done, so plan again", self.id)
     }
 }
@@ -130,7 +130,7 @@ pub fn unknown_plan_error(id: &str) -> RpcError {
 }
 
 /// The error for a call that is not the one that was planned.
-pub fn other_call_error(id: &str, difference: &str) -> RpcError {
+pub fn plan_mismatch_error(id: &str, difference: &str) -> RpcError {
     RpcError::new(ErrorCode::Conflict, format!("the plan {id} is for {difference}"))
         .field("plan")
         .hint("give only the job's name and its secret parameters, or plan again")
@@ -149,7 +149,7 @@ impl State {
             return Err(RpcError::new(ErrorCode::Conflict, text).field("plan").hint("plan again"));
         }
         if controls.call_digest.as_ref() != Some(&saved.call_digest) {
-            return Err(other_call_error(id, "other parameters or another `confirm_within_s`"));
+            return Err(plan_mismatch_error(id, "other parameters or another `confirm_within_s`"));
         }
         Ok(())
     }
@@ -159,13 +159,13 @@ impl State {
     }
 
     /// Marks the plan that a new job applies as used, and names it in the job's record.
-    pub(crate) fn use_plan(&mut self, job: &mut Job) {
+    pub(crate) fn mark_plan_used(&mut self, job: &mut Job) {
         let Some(id) = job.plan_to_apply().map(|plan| plan.id.clone()) else { return };
         let saved = parse_job_id(&id).and_then(|(_, sequence)| self.plans.get_mut(&sequence));
         if let Some(saved) = saved {
             saved.used_by = Some(job.record.job.to_string());
         }
-        job.add_to_result_plan("plan", json!(id));
+        job.set_result_plan_field("plan", json!(id));
     }
 
     /// Saves a dry run that ended ok. Expired plans and the user's oldest ones are dropped.
@@ -185,6 +185,6 @@ impl State {
             used_by: None,
         };
         self.plans.insert(job.sequence, plan);
-        job.add_to_result_plan("plan", json!(job.record.job));
+        job.set_result_plan_field("plan", json!(job.record.job));
     }
 }

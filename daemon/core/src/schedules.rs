@@ -60,7 +60,7 @@ pub struct ScheduledRun {
 pub struct RewindSchedulesProposal {}
 
 /// Whether the clock was corrected since a cursor was set to `after`.
-pub fn was_clock_corrected(after: Time, now: Time) -> bool {
+pub fn was_clock_set_back(after: Time, now: Time) -> bool {
     after.0.saturating_sub(now.0) > CLOCK_CORRECTION_US
 }
 
@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Whether the schedule and its cursor are as the master read them.
-    pub(crate) fn is_run_current(&self, run: &ScheduledRun) -> bool {
+    pub(crate) fn is_scheduled_run_current(&self, run: &ScheduledRun) -> bool {
         let entry = self.config.get_by_segments(&[SECTION, &run.schedule]);
         let cursor = self.schedule_cursors.get(&run.schedule);
         entry.is_some_and(|entry| entry.revision() == run.revision)
@@ -87,7 +87,7 @@ impl State {
     ///
     /// # Errors
     /// The reason to decline the job. The due time is used all the same.
-    pub(crate) fn claim_due_time(
+    pub(crate) fn advance_schedule_cursor(
         &mut self,
         run: &ScheduledRun,
         job: &Arc<str>,
@@ -107,7 +107,7 @@ impl State {
         refusal.map_or(Ok(()), Err)
     }
 
-    pub(crate) fn record_run_outcome(&mut self, record: &JobRecord) {
+    pub(crate) fn record_scheduled_run_outcome(&mut self, record: &JobRecord) {
         let name = record.reason.as_deref().and_then(|reason| reason.strip_prefix(REASON_PREFIX));
         let Some(cursor) = name.and_then(|name| self.schedule_cursors.get_mut(name)) else {
             return;
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Lets each schedule that differs from the one in `before` count from now.
-    pub(crate) fn restart_changed_schedules(&mut self, before: &ConfigTree) {
+    pub(crate) fn reset_changed_schedule_cursors(&mut self, before: &ConfigTree) {
         let empty = ConfigTree::new();
         let section =
             |tree: &ConfigTree| tree.get_by_segments(&[SECTION]).unwrap_or(empty.root()).clone();
@@ -145,7 +145,7 @@ impl State {
     pub(crate) fn rewind_schedules(&mut self) {
         let now = self.wall;
         let rewind = |(name, cursor): (Arc<str>, ScheduleCursor)| {
-            let after = if was_clock_corrected(cursor.after, now) { now } else { cursor.after };
+            let after = if was_clock_set_back(cursor.after, now) { now } else { cursor.after };
             (name, ScheduleCursor { after, ..cursor })
         };
         self.schedule_cursors = self.schedule_cursors.clone().into_iter().map(rewind).collect();

@@ -13,7 +13,7 @@ use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "templates";
-/// The key under which a rollout records its [`RolloutScope`].
+/// The key under which a rollout records its [`TemplateRolloutScope`].
 pub const SCOPE_KEY: &str = "rollout";
 /// Such a lock is never kept in doubt. Each node orders its own steps, and a later rollout
 /// completes an interrupted one.
@@ -55,7 +55,7 @@ pub struct TemplateFile {
 
 /// The inputs and nodes of one rollout, as chosen at its start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RolloutScope {
+pub struct TemplateRolloutScope {
     pub template: String,
     /// The hash of the entry, of the values that it reads, and of its nodes.
     pub digest: String,
@@ -65,7 +65,7 @@ pub struct RolloutScope {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LastRollout {
+pub struct LastTemplateRollout {
     pub job: Arc<str>,
     pub digest: String,
     pub outcome: Outcome,
@@ -76,7 +76,7 @@ pub struct LastRollout {
     pub last_ok: u64,
 }
 
-impl LastRollout {
+impl LastTemplateRollout {
     pub fn has_failed(&self) -> bool {
         self.outcome != Outcome::Ok
     }
@@ -90,13 +90,13 @@ impl TemplateFile {
 }
 
 impl Template {
-    pub fn read_paths(&self) -> impl Iterator<Item = ConfigPath> {
+    pub fn input_config_paths(&self) -> impl Iterator<Item = ConfigPath> {
         self.reads.iter().map(|path| ConfigPath::from_unchecked(path))
     }
 
     /// Whether a change at this path can change the files.
-    pub fn reads_path(&self, changed: &ConfigPath) -> bool {
-        self.read_paths().any(|own| own.covers(changed) || changed.covers(&own))
+    pub fn depends_on_path(&self, changed: &ConfigPath) -> bool {
+        self.input_config_paths().any(|own| own.covers(changed) || changed.covers(&own))
     }
 }
 
@@ -115,9 +115,11 @@ pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
 }
 
 /// The names of the templates that read what these changes touch.
-pub fn templates_reading(config: &ConfigTree, changes: &[Change]) -> Vec<String> {
+pub fn templates_affected_by(config: &ConfigTree, changes: &[Change]) -> Vec<String> {
     let is_reader = |template: &Template| {
-        changes.iter().any(|change| template.reads_path(&ConfigPath::from_unchecked(&change.path)))
+        changes
+            .iter()
+            .any(|change| template.depends_on_path(&ConfigPath::from_unchecked(&change.path)))
     };
     let readers = all_templates(config).into_iter().filter(|(_, template)| is_reader(template));
     readers.map(|(name, _)| name).collect()
@@ -128,7 +130,8 @@ impl State {
     pub(crate) fn record_rollout(&mut self, job: &Job, outcome: Outcome, finished: Time) {
         let recorded =
             job.recorded.get(SCOPE_KEY).filter(|_| &*job.record.name == "template_apply");
-        let Some(scope) = recorded.and_then(|value| RolloutScope::deserialize(value).ok()) else {
+        let Some(scope) = recorded.and_then(|value| TemplateRolloutScope::deserialize(value).ok())
+        else {
             return;
         };
         if self.config.get_by_segments(&[SECTION, &scope.template]).is_none() {
@@ -149,7 +152,8 @@ impl State {
             _ => last.map_or(0, |last| last.last_ok),
         };
         let job = job.record.job.clone();
-        let last = LastRollout { job, digest: scope.digest, outcome, finished, awaited, last_ok };
+        let last =
+            LastTemplateRollout { job, digest: scope.digest, outcome, finished, awaited, last_ok };
         self.rollouts.insert(scope.template, last);
     }
 

@@ -4,7 +4,7 @@
 //! which the history cannot do.
 
 use crate::config_path::ConfigPath;
-use crate::config_transaction::contains_sealed_key;
+use crate::config_transaction::contains_secret_marker;
 use crate::config_tree::{ConfigTree, Hash};
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::live_job::{Job, parse_job_id};
@@ -42,13 +42,13 @@ pub struct UnconfirmedChange {
     pub confirm_by: Time,
     /// Whether `confirm_by` is only for display, because a wall clock was suspect.
     pub is_clock_suspect: bool,
-    pub paths: Vec<UnconfirmedPath>,
+    pub paths: Vec<UnconfirmedConfigPath>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct UnconfirmedPath {
+pub struct UnconfirmedConfigPath {
     pub path: String,
-    pub old: PreviousValue,
+    pub old: ConfigValueBeforeChange,
     /// The hash of what the change wrote. `None` if it removed the path.
     pub written: Option<Hash>,
 }
@@ -56,7 +56,7 @@ pub struct UnconfirmedPath {
 /// An `Option<Value>` cannot serve here, because JSON stores `Some(null)` and `None` alike.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PreviousValue {
+pub enum ConfigValueBeforeChange {
     Absent,
     Sealed(Value),
 }
@@ -73,19 +73,19 @@ impl UnconfirmedChange {
         by_cluster_time.min(u64::try_from(by_wall_clock).unwrap_or(0))
     }
 
-    pub(crate) fn has_old_secrets(&self) -> bool {
-        let has_secret = |path: &UnconfirmedPath| match &path.old {
-            PreviousValue::Sealed(value) => contains_sealed_key(value),
-            PreviousValue::Absent => false,
+    pub(crate) fn old_values_contain_secrets(&self) -> bool {
+        let has_secret = |path: &UnconfirmedConfigPath| match &path.old {
+            ConfigValueBeforeChange::Sealed(value) => contains_secret_marker(value),
+            ConfigValueBeforeChange::Absent => false,
         };
         self.paths.iter().any(has_secret)
     }
 
     /// The first own path that a change at `other` would interfere with.
     pub(crate) fn overlapping_path(&self, other: &str) -> Option<&str> {
-        let other = indivisible_path(other);
+        let other = widen_to_whole_schedule(other);
         self.paths.iter().map(|own| own.path.as_str()).find(|own| {
-            let own = indivisible_path(own);
+            let own = widen_to_whole_schedule(own);
             own.covers(&other) || other.covers(&own)
         })
     }
@@ -93,7 +93,7 @@ impl UnconfirmedChange {
 
 /// Widens a path inside a schedule to that schedule. A mix of two versions of a schedule could run
 /// one user's job with another user's rights.
-fn indivisible_path(path: &str) -> ConfigPath {
+fn widen_to_whole_schedule(path: &str) -> ConfigPath {
     let at = ConfigPath::from_unchecked(path);
     if at.section() != schedules::SECTION {
         return at;
@@ -102,7 +102,7 @@ fn indivisible_path(path: &str) -> ConfigPath {
 }
 
 /// Names the first effect of a job that a revert could not undo.
-pub fn irreversible_effect(
+pub fn find_irreversible_effect(
     writes: &[PlannedStateWrite],
     changes: &[Change],
 ) -> Option<&'static str> {
@@ -137,7 +137,7 @@ pub fn irreversible_effect(
 }
 
 /// The message for a job id that has no unconfirmed change.
-pub fn not_pending_message(job: &str) -> String {
+pub fn no_unconfirmed_change_message(job: &str) -> String {
     format!(
         "job {job} has no change of yours that waits for a confirmation; it may be confirmed or \
          reverted already, and cluster_info lists those that wait"
@@ -184,9 +184,9 @@ impl State {
         };
         let path = |at: ConfigPath| {
             let old = self.config.get(&at).map(|node| node.to_sealed_value());
-            UnconfirmedPath {
+            UnconfirmedConfigPath {
                 path: at.as_str().to_owned(),
-                old: old.map_or(PreviousValue::Absent, PreviousValue::Sealed),
+                old: old.map_or(ConfigValueBeforeChange::Absent, ConfigValueBeforeChange::Sealed),
                 written: config.get(&at).map(|node| node.hash()),
             }
         };
@@ -200,7 +200,7 @@ impl State {
             is_clock_suspect: self.wall_clock_expiry(within_us).is_none(),
             paths: changes.iter().flat_map(own_paths).map(path).collect(),
         };
-        job.add_to_result_plan("confirm_by", json!(change.confirm_by));
+        job.set_result_plan_field("confirm_by", json!(change.confirm_by));
         self.unconfirmed.insert(job.sequence, change);
     }
 }

@@ -117,7 +117,7 @@ mod tests {
     use crate::raft_proposal::{Body, JobSubmission, PlannedStateWrite};
 
     fn write(state: &mut State, writes: &[PlannedStateWrite]) {
-        let tried = state.evaluate_writes(writes).unwrap();
+        let tried = state.stage_and_validate_writes(writes).unwrap();
         state.commit_writes(&tried);
     }
 

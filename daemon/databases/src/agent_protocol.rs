@@ -2,7 +2,7 @@
 
 use crate::backup_requests::BackupStore;
 use crate::database_config::ResolvedDatabase;
-use crate::node_requests::DatabaseNodeSettings;
+use crate::volume_node_requests::DatabaseNodeSettings;
 use crate::wal_archive::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use tiebeam_core::database_failover::{DatabaseFailoverState, WalPosition};
 /// The desired state of one instance, derived from the State that its node has applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct InstanceSpec {
+pub struct PostgresInstanceSpec {
     pub node: u32,
     /// Changes when the node joins again, perhaps with an old disk.
     pub raft_id: u64,
@@ -27,17 +27,17 @@ pub struct InstanceSpec {
     pub failover: DatabaseFailoverState,
 }
 
-impl InstanceSpec {
+impl PostgresInstanceSpec {
     /// The spec for `node`, or `None` if the node runs no agent for the database.
     pub fn for_node(
         database: &ResolvedDatabase,
         node: u32,
         raft_id: u64,
         has_master: bool,
-    ) -> Option<InstanceSpec> {
+    ) -> Option<PostgresInstanceSpec> {
         database.agent_nodes().get(&node)?;
         let is_spare = !database.instance_nodes().contains(&node);
-        Some(InstanceSpec {
+        Some(PostgresInstanceSpec {
             node,
             raft_id,
             revision: database.revision,
@@ -55,7 +55,7 @@ impl InstanceSpec {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresAgentInput {
-    pub spec: InstanceSpec,
+    pub spec: PostgresInstanceSpec,
     pub settings: DatabaseNodeSettings,
     pub disk: String,
     pub volume: String,
@@ -75,7 +75,7 @@ pub struct PostgresAgentInput {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum InstanceRole {
+pub enum PostgresInstanceRole {
     Primary,
     /// The instance streams from a primary.
     Standby,
@@ -92,7 +92,7 @@ pub enum InstanceRole {
 /// The configuration that a running server has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LoadedServerConfig {
+pub struct LoadedPostgresConfig {
     pub revision: u64,
     /// The parameters whose new value needs a restart, each with the value in force.
     pub pending_restart: BTreeMap<String, String>,
@@ -101,7 +101,7 @@ pub struct LoadedServerConfig {
 /// A line from the agent to the daemon.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct InstanceStatus {
+pub struct PostgresInstanceStatus {
     /// The configuration revision of the spec that this status responds to.
     pub revision: u64,
     /// The epoch of the spec that this status responds to.
@@ -114,7 +114,7 @@ pub struct InstanceStatus {
     pub has_data: bool,
     /// Whether the data may decide a usual election.
     pub is_trusted: bool,
-    pub role: InstanceRole,
+    pub role: PostgresInstanceRole,
     /// The final position of an instance that has left its primary.
     pub report: Option<WalPosition>,
     /// Whether the instance won this epoch, but cannot be its primary any more.
@@ -133,7 +133,7 @@ pub struct InstanceStatus {
     /// The number of the last requested restart for which the server has stopped.
     pub restart: u64,
     /// The configuration that the running server has loaded.
-    pub loaded: Option<LoadedServerConfig>,
+    pub loaded: Option<LoadedPostgresConfig>,
     /// The process id of the postmaster.
     pub pid: Option<u32>,
     pub directory: PathBuf,
@@ -149,39 +149,40 @@ pub struct InstanceStatus {
 
 /// The master's knowledge of one instance.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ObservedInstance {
+pub struct ObservedPostgresInstance {
     /// Whether the node's daemon does not respond.
     pub is_offline: bool,
     /// The agent's status, if it is fresh.
-    pub status: Option<InstanceStatus>,
+    pub status: Option<PostgresInstanceStatus>,
 }
 
 /// The master's knowledge of a database's instances, by node.
-pub type ObservedInstances = BTreeMap<u32, ObservedInstance>;
+pub type ObservedPostgresInstances = BTreeMap<u32, ObservedPostgresInstance>;
 
-impl ObservedInstance {
-    pub fn role(&self) -> InstanceRole {
+impl ObservedPostgresInstance {
+    pub fn role(&self) -> PostgresInstanceRole {
         match &self.status {
-            _ if self.is_offline => InstanceRole::Offline,
+            _ if self.is_offline => PostgresInstanceRole::Offline,
             Some(status) => status.role,
-            None => InstanceRole::Starting,
+            None => PostgresInstanceRole::Starting,
         }
     }
 
     /// The status, if the agent has acted on this epoch.
-    pub fn status_in_epoch(&self, epoch: u32) -> Option<&InstanceStatus> {
+    pub fn status_in_epoch(&self, epoch: u32) -> Option<&PostgresInstanceStatus> {
         self.status.as_ref().filter(|status| status.epoch == epoch && !self.is_offline)
     }
 
     /// Whether the node's agent answers and reports no failure.
     pub fn is_usable(&self) -> bool {
         self.status.is_some()
-            && !matches!(self.role(), InstanceRole::Offline | InstanceRole::Failed)
+            && !matches!(self.role(), PostgresInstanceRole::Offline | PostgresInstanceRole::Failed)
     }
 
     /// Whether the instance can be expected to report in a usual election.
-    pub fn can_report(&self) -> bool {
-        let has_trusted_data = |status: &InstanceStatus| status.has_data && status.is_trusted;
+    pub fn can_join_election(&self) -> bool {
+        let has_trusted_data =
+            |status: &PostgresInstanceStatus| status.has_data && status.is_trusted;
         self.is_usable() && self.status.as_ref().is_some_and(has_trusted_data)
     }
 }

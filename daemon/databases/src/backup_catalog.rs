@@ -34,26 +34,29 @@ pub struct StoredBackup {
     /// The number of the last WAL segment that the backup itself needs.
     pub last_segment: u64,
     /// Present only if the listing was asked for it.
-    pub wal: Option<WalCoverage>,
+    pub wal: Option<BackupWalCoverage>,
 }
 
 /// The archived WAL that follows a backup without a missing segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WalCoverage {
+pub struct BackupWalCoverage {
     /// The time at which the last of these segments was archived.
     pub until_s: i64,
     /// Whether the archive has later segments, beyond a missing one.
     pub has_gap: bool,
 }
 
-impl WalCoverage {
+impl BackupWalCoverage {
     /// `segments` has the time at which each segment number was archived.
-    pub fn after(last_segment: u64, segments: &BTreeMap<u64, i64>) -> WalCoverage {
-        let mut coverage = WalCoverage::default();
+    pub fn from_archived_segments(
+        last_segment: u64,
+        segments: &BTreeMap<u64, i64>,
+    ) -> BackupWalCoverage {
+        let mut coverage = BackupWalCoverage::default();
         for (expected, (number, archived_s)) in (last_segment..).zip(segments.range(last_segment..))
         {
             if *number != expected {
-                return WalCoverage { has_gap: true, ..coverage };
+                return BackupWalCoverage { has_gap: true, ..coverage };
             }
             coverage.until_s = coverage.until_s.max(*archived_s);
         }
@@ -78,19 +81,19 @@ impl StoredBackup {
     }
 
     /// The first and the last time that this backup and its WAL can restore.
-    pub fn restorable_us(&self) -> Option<(i64, i64)> {
+    pub fn restorable_range_us(&self) -> Option<(i64, i64)> {
         let from_us = self.confirmed_us?;
         Some((from_us, from_us.max(self.wal?.until_s.saturating_mul(1_000_000))))
     }
 
-    pub fn can_restore(&self, time_us: i64) -> bool {
+    pub fn can_restore_to_time(&self, time_us: i64) -> bool {
         let reaches = |(from, until)| (from..=until + CLOCK_TOLERANCE_US).contains(&time_us);
-        self.restorable_us().is_some_and(reaches)
+        self.restorable_range_us().is_some_and(reaches)
     }
 }
 
 impl BackupListing {
-    pub fn prior_of(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
+    pub fn parent_backup(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
         let prior = backup.prior.as_ref()?;
         self.backups.iter().find(|other| other.archive == backup.archive && other.label == *prior)
     }
@@ -100,13 +103,13 @@ impl BackupListing {
         &'a self,
         backup: &StoredBackup,
     ) -> impl Iterator<Item = &'a StoredBackup> + use<'a> {
-        std::iter::successors(self.prior_of(backup), |prior| self.prior_of(prior))
+        std::iter::successors(self.parent_backup(backup), |prior| self.parent_backup(prior))
             .take(self.backups.len())
     }
 
     /// The level that a new backup in `archive` can have. It is 0 unless the newest backup is
     /// usable, and its full backup has not expired.
-    pub fn possible_level(&self, archive: &str, wanted: u32, now_s: i64) -> u32 {
+    pub fn next_backup_level(&self, archive: &str, wanted: u32, now_s: i64) -> u32 {
         let newest = self.backups.iter().rfind(|backup| backup.archive == archive);
         let usable = newest.filter(|backup| backup.confirmed_us.is_some());
         let full = usable.map(|backup| self.dependencies(backup).last().unwrap_or(backup));
@@ -115,7 +118,7 @@ impl BackupListing {
 
     /// The backups of a database that have expired or are unusable, and that no other one needs.
     /// The newest usable backup always stays.
-    pub fn removable(&self, database_id: &str, now_s: i64) -> Vec<&StoredBackup> {
+    pub fn removable_backups(&self, database_id: &str, now_s: i64) -> Vec<&StoredBackup> {
         let own = || self.backups.iter().filter(|backup| backup.database_id == database_id);
         let usable = || own().filter(|backup| backup.confirmed_us.is_some());
         let kept = usable().filter(|backup| !backup.has_expired(now_s)).chain(usable().next_back());
@@ -128,7 +131,7 @@ impl BackupListing {
 pub fn restorable_ranges_us<'a>(
     backups: impl Iterator<Item = &'a StoredBackup>,
 ) -> Vec<(i64, i64)> {
-    let mut each = Vec::from_iter(backups.filter_map(StoredBackup::restorable_us));
+    let mut each = Vec::from_iter(backups.filter_map(StoredBackup::restorable_range_us));
     each.sort_unstable();
     let mut ranges: Vec<(i64, i64)> = Vec::new();
     for (from, until) in each {
@@ -167,9 +170,10 @@ mod tests {
         ];
         for (backups, removed) in cases {
             let listing = listing(backups);
-            let labels = listing.removable("", 50).into_iter().map(|backup| backup.label.as_str());
+            let labels =
+                listing.removable_backups("", 50).into_iter().map(|backup| backup.label.as_str());
             assert_eq!(Vec::from_iter(labels), removed, "{backups:?}");
-            assert!(listing.removable("another", 50).is_empty());
+            assert!(listing.removable_backups("another", 50).is_empty());
         }
     }
 
@@ -182,7 +186,7 @@ mod tests {
             (&[("a", "", 99), ("b?", "a", 99)], 0),
         ];
         for (backups, level) in cases {
-            assert_eq!(listing(backups).possible_level("", 2, 50), level, "{backups:?}");
+            assert_eq!(listing(backups).next_backup_level("", 2, 50), level, "{backups:?}");
         }
     }
 
@@ -191,12 +195,12 @@ mod tests {
         let segments = BTreeMap::from([(3, 30), (4, 40), (5, 50), (7, 70), (8, 80)]);
         let backups = [(3, 25), (4, 35), (7, 65)].map(|(segment, confirmed_s)| StoredBackup {
             confirmed_us: Some(confirmed_s * 1_000_000),
-            wal: Some(WalCoverage::after(segment, &segments)),
+            wal: Some(BackupWalCoverage::from_archived_segments(segment, &segments)),
             ..StoredBackup::default()
         });
         assert_eq!(backups.each_ref().map(|one| one.wal.unwrap().has_gap), [true, true, false]);
         let ranges = restorable_ranges_us(backups.iter());
         assert_eq!(ranges, [(25_000_000, 50_000_000), (65_000_000, 80_000_000)]);
-        assert!(!backups.iter().any(|backup| backup.can_restore(60_000_000)));
+        assert!(!backups.iter().any(|backup| backup.can_restore_to_time(60_000_000)));
     }
 }

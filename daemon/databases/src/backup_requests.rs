@@ -3,7 +3,7 @@
 //! A request names its remote volume. The node's daemon adds the address and the secret key.
 
 use crate::database_config::ResolvedDatabase;
-use crate::node_requests::FirstInstanceOptions;
+use crate::volume_node_requests::NewDataDirectoryOptions;
 use serde::{Deserialize, Serialize};
 
 /// A remote volume as pgBackRest needs it. It has no `Debug`, because it holds a secret.
@@ -21,17 +21,17 @@ pub struct BackupStore {
 
 /// An instance on the node that gets a request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LocalInstance {
+pub struct LocalPostgresInstance {
     /// The name of its directory in the volume.
     pub directory: String,
     pub version: u32,
     pub port: u16,
 }
 
-impl From<&ResolvedDatabase> for LocalInstance {
-    fn from(database: &ResolvedDatabase) -> LocalInstance {
+impl From<&ResolvedDatabase> for LocalPostgresInstance {
+    fn from(database: &ResolvedDatabase) -> LocalPostgresInstance {
         let config = &database.config;
-        LocalInstance {
+        LocalPostgresInstance {
             directory: database.directory_name(),
             version: config.version,
             port: config.port,
@@ -49,7 +49,7 @@ pub enum BackupStoreOperation {
     },
     /// Creates an empty archive for the running primary.
     CreateArchive {
-        instance: LocalInstance,
+        instance: LocalPostgresInstance,
         archive: String,
     },
     /// Prints the new `StoredBackup` in its last line.
@@ -64,13 +64,13 @@ pub enum BackupStoreOperation {
         label: String,
         expires_s: Option<i64>,
     },
-    /// Creates a seed directory, and prints a [`RestoredSeed`] in its last line.
+    /// Creates a seed directory, and prints a [`DatabaseRestoreResult`] in its last line.
     Restore(RestoreOptions),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BackupOptions {
-    pub instance: LocalInstance,
+    pub instance: LocalPostgresInstance,
     pub archive: String,
     pub database: String,
     pub database_id: String,
@@ -94,7 +94,7 @@ pub enum RestoreTarget {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RestoreOptions {
-    pub seed: FirstInstanceOptions,
+    pub seed: NewDataDirectoryOptions,
     pub archive: String,
     pub label: String,
     /// The name that the SQL database has in the backup.
@@ -103,7 +103,7 @@ pub struct RestoreOptions {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RestoredSeed {
+pub struct DatabaseRestoreResult {
     pub timeline: u32,
     /// The time of the last replayed commit, in RFC 3339.
     pub last_commit: Option<String>,
@@ -111,14 +111,14 @@ pub struct RestoredSeed {
 
 /// An upgrade of `instance` to the version of `seed`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct UpgradeOptions {
-    pub instance: LocalInstance,
-    pub seed: FirstInstanceOptions,
+pub struct PgUpgradeOptions {
+    pub instance: LocalPostgresInstance,
+    pub seed: NewDataDirectoryOptions,
 }
 
 /// The result of `pg_upgrade --check`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct UpgradeCheck {
+pub struct PgUpgradeCheckResult {
     /// The size of the data, which the upgrade copies.
     pub needed_bytes: u64,
     pub last_line: String,

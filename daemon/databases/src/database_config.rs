@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::database_failover::{DatabaseFailoverState, RequiredElectionReports, SECTION};
+use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionRule, SECTION};
 
 pub const VOLUMES_SECTION: &str = "volumes";
 /// The key below a database's entry that holds its sealed [`DatabasePasswords`].
@@ -74,7 +74,7 @@ pub struct DatabaseConfig {
 
 impl DatabaseConfig {
     /// The active, the reserve and the suspended nodes.
-    pub fn listed_nodes(&self) -> Vec<u32> {
+    pub fn all_configured_nodes(&self) -> Vec<u32> {
         [&self.active, &self.reserve, &self.suspended].into_iter().flatten().copied().collect()
     }
 
@@ -82,7 +82,7 @@ impl DatabaseConfig {
     ///
     /// # Errors
     /// No commit would ever end.
-    pub fn check_strict(&self, redundancy: u32) -> Result<(), String> {
+    pub fn validate_strict_replication(&self, redundancy: u32) -> Result<(), String> {
         let count = self.active.len();
         if !self.strict || count >= 2 && redundancy >= 2 {
             return Ok(());
@@ -181,8 +181,8 @@ impl ResolvedDatabase {
         nodes.insert(state.last);
         nodes.extend(&state.quorum);
         // If State is older than the instances, even a reserve may have become the primary.
-        if state.held || state.needs != RequiredElectionReports::Usual {
-            nodes.extend(self.config.listed_nodes());
+        if state.held || state.needs != FailoverElectionRule::Usual {
+            nodes.extend(self.config.all_configured_nodes());
         }
         nodes
     }
@@ -190,10 +190,10 @@ impl ResolvedDatabase {
     /// The nodes that run an agent. The agent of a reserve or suspended node keeps its instance
     /// stopped, and reports whether the node could run it.
     pub fn agent_nodes(&self) -> BTreeSet<u32> {
-        self.instance_nodes().into_iter().chain(self.config.listed_nodes()).collect()
+        self.instance_nodes().into_iter().chain(self.config.all_configured_nodes()).collect()
     }
 
-    pub fn is_held(&self) -> bool {
+    pub fn is_held_after_recovery(&self) -> bool {
         self.failover.as_ref().is_some_and(|state| state.held)
     }
 
@@ -205,7 +205,7 @@ impl ResolvedDatabase {
     /// The libpq connection URI, without a password.
     pub fn connection_uri(&self, state: &State) -> String {
         let primary = self.failover.as_ref().map(|failover| failover.last);
-        let mut nodes = self.config.listed_nodes();
+        let mut nodes = self.config.all_configured_nodes();
         nodes.retain(|node| !self.config.suspended.contains(node) || Some(*node) == primary);
         let hosts = nodes.into_iter().filter_map(|node| node_host(state, node));
         let addresses = Vec::from_iter(hosts.map(|host| format!("{host}:{}", self.config.port)));

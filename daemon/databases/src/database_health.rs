@@ -1,6 +1,9 @@
 //! Evaluates the statuses of a database's instances: its state, and which standbys can take over.
 
-use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
+use crate::agent_protocol::{
+    ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
+    PostgresInstanceStatus,
+};
 use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_config::ResolvedDatabase;
 use serde::Serialize;
@@ -22,32 +25,33 @@ pub enum DatabaseRunState {
 #[derive(Clone, Debug)]
 pub struct DatabaseHealth {
     pub database: ResolvedDatabase,
-    pub instances: ObservedInstances,
+    pub instances: ObservedPostgresInstances,
     /// The reserve and suspended nodes that run no instance.
-    pub spares: ObservedInstances,
+    pub spares: ObservedPostgresInstances,
 }
 
 impl DatabaseHealth {
-    fn observed(&self, node: u32) -> Option<&ObservedInstance> {
+    fn observed_instance(&self, node: u32) -> Option<&ObservedPostgresInstance> {
         self.instances.get(&node).or(self.spares.get(&node))
     }
 
-    pub fn status(&self, node: u32) -> Option<&InstanceStatus> {
-        self.observed(node)?.status.as_ref()
+    pub fn status(&self, node: u32) -> Option<&PostgresInstanceStatus> {
+        self.observed_instance(node)?.status.as_ref()
     }
 
-    pub fn role(&self, node: u32) -> InstanceRole {
-        self.observed(node).map_or(InstanceRole::Offline, ObservedInstance::role)
+    pub fn role(&self, node: u32) -> PostgresInstanceRole {
+        self.observed_instance(node)
+            .map_or(PostgresInstanceRole::Offline, ObservedPostgresInstance::role)
     }
 
     /// Whether the node's agent answers and reports no failure.
     pub fn is_usable(&self, node: u32) -> bool {
-        self.observed(node).is_some_and(ObservedInstance::is_usable)
+        self.observed_instance(node).is_some_and(ObservedPostgresInstance::is_usable)
     }
 
     /// Whether both the instance and the primary say that it streams under this epoch's name.
     pub fn is_streaming(&self, node: u32) -> bool {
-        self.role(node) == InstanceRole::Standby
+        self.role(node) == PostgresInstanceRole::Standby
             && self.primary().is_some_and(|(_, status)| status.standbys.contains_key(&node))
     }
 
@@ -70,40 +74,43 @@ impl DatabaseHealth {
     }
 
     /// The parameters for which this instance needs a restart, each with the value in force.
-    pub fn pending_restart(&self, node: u32) -> BTreeMap<String, String> {
+    pub fn parameters_pending_restart(&self, node: u32) -> BTreeMap<String, String> {
         let loaded = self.status(node).and_then(|status| status.loaded.as_ref());
         loaded.map(|loaded| loaded.pending_restart.clone()).unwrap_or_default()
     }
 
     /// The names of the parameters for which any instance needs a restart.
-    pub fn pending_restart_names(&self) -> Vec<String> {
-        let pending = self.instances.keys().flat_map(|node| self.pending_restart(*node));
+    pub fn parameter_names_pending_restart(&self) -> Vec<String> {
+        let pending = self.instances.keys().flat_map(|node| self.parameters_pending_restart(*node));
         BTreeMap::from_iter(pending).into_keys().collect()
     }
 
     /// The primary and its status, if it runs as the primary of this epoch.
-    pub fn primary(&self) -> Option<(u32, &InstanceStatus)> {
+    pub fn primary(&self) -> Option<(u32, &PostgresInstanceStatus)> {
         let state = self.database.failover.as_ref()?;
         let status = self.instances.get(&state.primary?)?.status_in_epoch(state.epoch)?;
-        (status.role == InstanceRole::Primary).then_some((state.last, status))
+        (status.role == PostgresInstanceRole::Primary).then_some((state.last, status))
     }
 
     /// Whether the instance has said that it is stopped, since the configuration last changed.
     pub fn has_stopped(&self, node: u32) -> bool {
-        let is_current = |status: &InstanceStatus| status.revision >= self.database.revision;
-        self.status(node).is_some_and(is_current) && self.role(node) == InstanceRole::Stopped
+        let is_current =
+            |status: &PostgresInstanceStatus| status.revision >= self.database.revision;
+        self.status(node).is_some_and(is_current)
+            && self.role(node) == PostgresInstanceRole::Stopped
     }
 
     pub fn run_state(&self) -> DatabaseRunState {
         let Some(state) = &self.database.failover else { return DatabaseRunState::Setup };
         if !self.database.config.running {
             // Unless these instances have stopped, a cut-off primary could acknowledge commits.
-            let is_stopped = !state.held && state.is_decided_by(|node| self.has_stopped(node));
+            let is_stopped =
+                !state.held && state.has_enough_election_reports(|node| self.has_stopped(node));
             return if is_stopped { DatabaseRunState::Setup } else { DatabaseRunState::Shutdown };
         }
         // A primary runs on without its daemon, and then its standbys are the evidence.
-        let runs_without_daemon = self.role(state.last) == InstanceRole::Offline
-            && self.instances.keys().any(|node| self.role(*node) == InstanceRole::Standby);
+        let runs_without_daemon = self.role(state.last) == PostgresInstanceRole::Offline
+            && self.instances.keys().any(|node| self.role(*node) == PostgresInstanceRole::Standby);
         let is_open = self.primary().is_some_and(|(_, status)| status.is_open);
         if state.writable && (is_open || runs_without_daemon) {
             return DatabaseRunState::Running;
@@ -112,8 +119,8 @@ impl DatabaseHealth {
     }
 
     /// Whether the primary would take writes if its disk had room.
-    pub fn is_read_only(&self) -> bool {
-        let is_full = |status: &InstanceStatus| {
+    pub fn is_primary_disk_full(&self) -> bool {
+        let is_full = |status: &PostgresInstanceStatus| {
             status.disk_bytes.is_some_and(|[free, _]| free < FREE_BYTES_MIN)
         };
         self.database.failover.as_ref().is_some_and(|state| state.writable)

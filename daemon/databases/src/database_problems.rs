@@ -1,29 +1,29 @@
 //! Describes a database's problems for operators, each with its remedy.
 
-use crate::agent_protocol::{InstanceRole, InstanceStatus};
+use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceStatus};
 use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_health::{DatabaseHealth, DatabaseRunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
-use tiebeam_core::database_failover::{DatabaseFailoverState, RequiredElectionReports};
+use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionRule};
 
 impl DatabaseHealth {
     /// Says for each of these nodes why it cannot report, such as `n11 is offline`.
     pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {
         let describe = |node: &u32| {
             let condition = match (self.role(*node), self.status(*node)) {
-                (InstanceRole::Offline, _) if !cluster.members.contains_key(node) => {
+                (PostgresInstanceRole::Offline, _) if !cluster.members.contains_key(node) => {
                     "is not in the cluster"
                 }
-                (InstanceRole::Offline, _) => "is offline",
-                (InstanceRole::Failed, _) => "has failed",
-                (InstanceRole::Rebuilding, _) => "is rebuilding",
+                (PostgresInstanceRole::Offline, _) => "is offline",
+                (PostgresInstanceRole::Failed, _) => "has failed",
+                (PostgresInstanceRole::Rebuilding, _) => "is rebuilding",
                 (_, Some(status)) if !status.has_data => "has no complete data",
                 (_, Some(status)) if !status.is_trusted => "has data that may be stale",
-                (InstanceRole::Standby, _) => "is catching up",
-                (InstanceRole::Stopped, _) => "is stopped",
-                (InstanceRole::Primary, _) => "still runs as the primary",
-                (InstanceRole::Starting, _) => "is starting",
+                (PostgresInstanceRole::Standby, _) => "is catching up",
+                (PostgresInstanceRole::Stopped, _) => "is stopped",
+                (PostgresInstanceRole::Primary, _) => "still runs as the primary",
+                (PostgresInstanceRole::Starting, _) => "is starting",
             };
             format!("{} {condition}", cluster.node_name(*node))
         };
@@ -47,7 +47,7 @@ impl DatabaseHealth {
         } else if self.run_state() == DatabaseRunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
             problems.extend(self.archive_problem());
-            problems.extend(self.describe_node_lists(cluster, state));
+            problems.extend(self.describe_active_node_problems(cluster, state));
             problems.extend(self.describe_pending_restart());
         }
         for (node, instance) in self.instances.iter().chain(&self.spares) {
@@ -65,9 +65,7 @@ impl DatabaseHealth {
             None => {}
         }
         let needed = match state.needs {
-            RequiredElectionReports::Usual => {
-                [&state.last].into_iter().chain(&state.quorum).collect()
-            }
+            FailoverElectionRule::Usual => [&state.last].into_iter().chain(&state.quorum).collect(),
             _ => Vec::from_iter(self.instances.keys()),
         };
         let has_reported = |node: &u32| {
@@ -75,7 +73,9 @@ impl DatabaseHealth {
             let status = instance.and_then(|instance| instance.status_in_epoch(state.epoch));
             match state.primary {
                 None => status.is_some_and(|status| status.report.is_some()),
-                Some(primary) => *node != primary && instance.is_some_and(|i| i.can_report()),
+                Some(primary) => {
+                    *node != primary && instance.is_some_and(|i| i.can_join_election())
+                }
             }
         };
         let missing = Vec::from_iter(needed.into_iter().copied().filter(|n| !has_reported(n)));
@@ -117,7 +117,11 @@ impl DatabaseHealth {
         Some(format!("{lost}: {effect}"))
     }
 
-    fn describe_node_lists(&self, cluster: &State, state: &DatabaseFailoverState) -> Vec<String> {
+    fn describe_active_node_problems(
+        &self,
+        cluster: &State,
+        state: &DatabaseFailoverState,
+    ) -> Vec<String> {
         let config = &self.database.config;
         let primary = cluster.node_name(state.last);
         let mut problems = Vec::new();
@@ -137,12 +141,12 @@ impl DatabaseHealth {
     }
 
     fn describe_pending_restart(&self) -> Option<String> {
-        let names = self.pending_restart_names().join(", ");
+        let names = self.parameter_names_pending_restart().join(", ");
         (!names.is_empty()).then(|| format!("a restart is pending for {names}: run db_restart"))
     }
 }
 
-fn instance_problems(status: &InstanceStatus) -> Vec<String> {
+fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
     let mut problems = Vec::new();
     problems.extend(status.error.iter().map(|error| format!("the instance fails: {error}")));
     if let Some([free, total]) = status.disk_bytes

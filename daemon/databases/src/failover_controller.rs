@@ -2,12 +2,15 @@
 //!
 //! Timeouts only decide when to act. Apply checks each step again, so a stale master is harmless.
 
-use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
+use crate::agent_protocol::{
+    ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
+    PostgresInstanceStatus,
+};
 use crate::database_config::ResolvedDatabase;
 use crate::database_health::{DatabaseHealth, DatabaseRunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports,
+    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionRule,
 };
 
 /// An election waits this long for reports that it can do without.
@@ -32,7 +35,7 @@ impl DatabaseFailoverController {
     pub fn next_step(
         &mut self,
         database: &ResolvedDatabase,
-        instances: &ObservedInstances,
+        instances: &ObservedPostgresInstances,
         now_ms: u64,
         node_name: &dyn Fn(u32) -> String,
     ) -> Option<DatabaseFailoverStep> {
@@ -61,7 +64,7 @@ impl DatabaseFailoverController {
         // Only the running primary can say that a standby is lost. Otherwise the primary's death
         // would empty `quorum`, and nobody could be elected.
         let status = instance.status_in_epoch(state.epoch);
-        let status = status.filter(|status| status.role == InstanceRole::Primary)?;
+        let status = status.filter(|status| status.role == PostgresInstanceRole::Primary)?;
         let generation = state.generation;
         let is_pending = !state.writable || state.quorum != state.synchronous;
         if is_pending && status.confirmed == Some(generation) {
@@ -73,11 +76,12 @@ impl DatabaseFailoverController {
 
     /// An active node that a reserve should replace, because it has been offline for too long. Call
     /// this after [`Self::next_step`], which keeps the timers.
-    pub fn node_to_replace(&self, health: &DatabaseHealth, now_ms: u64) -> Option<u32> {
+    pub fn offline_node_to_replace(&self, health: &DatabaseHealth, now_ms: u64) -> Option<u32> {
         let config = &health.database.config;
         // Only a primary that takes writes proves that the offline node's data is not needed.
         let is_running = health.run_state() == DatabaseRunState::Running;
-        let (_, primary) = health.primary().filter(|_| is_running && !health.database.is_held())?;
+        let (_, primary) =
+            health.primary().filter(|_| is_running && !health.database.is_held_after_recovery())?;
         config.reserve.iter().find(|node| health.is_usable(**node))?;
         let is_due = |node: &u32| {
             let offline_ms = self.offline_since_ms.get(node).map(|since_ms| now_ms - since_ms);
@@ -91,7 +95,7 @@ impl DatabaseFailoverController {
         &mut self,
         database: &ResolvedDatabase,
         state: &DatabaseFailoverState,
-        primary: &InstanceStatus,
+        primary: &PostgresInstanceStatus,
         now_ms: u64,
     ) -> BTreeSet<u32> {
         if !database.is_synchronous() {
@@ -130,12 +134,12 @@ impl DatabaseFailoverController {
 /// The step that begins an election, if the primary is lost and the election can end.
 fn begin_election(
     state: &DatabaseFailoverState,
-    instances: &ObservedInstances,
-    primary: &ObservedInstance,
+    instances: &ObservedPostgresInstances,
+    primary: &ObservedPostgresInstance,
     name: &str,
 ) -> Option<DatabaseFailoverStep> {
     let elect = |prefer, why| {
-        let needs = RequiredElectionReports::Usual;
+        let needs = FailoverElectionRule::Usual;
         Some(DatabaseFailoverStep::Elect { prefer, needs, above: 0, why })
     };
     if let Some(status) = primary.status_in_epoch(state.epoch).filter(|status| status.is_deposed) {
@@ -145,17 +149,19 @@ fn begin_election(
             None => elect(None, format!("PostgreSQL on {name} ended")),
         };
     }
-    let can_report = |node| instances.get(&node).is_some_and(ObservedInstance::can_report);
-    if !state.has_reports_of_quorum(can_report) {
+    let can_report =
+        |node| instances.get(&node).is_some_and(ObservedPostgresInstance::can_join_election);
+    if !state.has_whole_quorum_reported(can_report) {
         return None;
     }
-    let is_streamed = instances.values().any(|instance| instance.role() == InstanceRole::Standby);
+    let is_streamed =
+        instances.values().any(|instance| instance.role() == PostgresInstanceRole::Standby);
     match primary.role() {
-        InstanceRole::Failed => elect(None, format!("the instance on {name} failed")),
-        InstanceRole::Offline if !is_streamed => {
+        PostgresInstanceRole::Failed => elect(None, format!("the instance on {name} failed")),
+        PostgresInstanceRole::Offline if !is_streamed => {
             elect(None, format!("{name} is offline and no standby streams from it"))
         }
-        InstanceRole::Offline if !state.writable => {
+        PostgresInstanceRole::Offline if !state.writable => {
             elect(None, format!("{name} went offline before it took writes"))
         }
         _ => None,
@@ -165,32 +171,34 @@ fn begin_election(
 /// The step that ends the election, if enough instances have reported.
 fn end_election(
     state: &DatabaseFailoverState,
-    instances: &ObservedInstances,
+    instances: &ObservedPostgresInstances,
     has_waited: bool,
 ) -> Option<DatabaseFailoverStep> {
     let status_of = |node: &u32| instances.get(node)?.status_in_epoch(state.epoch);
-    let mut reported: BTreeMap<u32, &InstanceStatus> =
+    let mut reported: BTreeMap<u32, &PostgresInstanceStatus> =
         instances.keys().filter_map(|node| Some((*node, status_of(node)?))).collect();
     // The winner's new timeline is the epoch, so it must be above the winner's own timeline.
     reported.retain(|_, status| status.report.is_some_and(|at| at.timeline < state.epoch));
     let is_settled =
         |node| reported.contains_key(node) || status_of(node).is_some_and(|s| !s.has_data);
     let is_complete = match state.needs {
-        RequiredElectionReports::Usual => {
+        FailoverElectionRule::Usual => {
             let is_awaited = |node: &u32| {
-                !reported.contains_key(node) && instances.get(node).is_some_and(|i| i.can_report())
+                !reported.contains_key(node)
+                    && instances.get(node).is_some_and(|i| i.can_join_election())
             };
             let is_any_awaited = state.synchronous.iter().chain(&state.prefer).any(is_awaited);
-            state.is_decided_by(|node| reported.contains_key(&node))
+            state.has_enough_election_reports(|node| reported.contains_key(&node))
                 && (has_waited || !is_any_awaited)
         }
-        RequiredElectionReports::All => instances.keys().all(is_settled),
-        RequiredElectionReports::Any => has_waited || instances.keys().all(is_settled),
+        FailoverElectionRule::All => instances.keys().all(is_settled),
+        FailoverElectionRule::Any => has_waited || instances.keys().all(is_settled),
     };
     // Positions are comparable only within one history of the data, and the highest base is the
     // newest history.
-    let is_forced = state.needs == RequiredElectionReports::Any;
-    let history = |status: &InstanceStatus| (status.data_base, is_forced && status.is_trusted);
+    let is_forced = state.needs == FailoverElectionRule::Any;
+    let history =
+        |status: &PostgresInstanceStatus| (status.data_base, is_forced && status.is_trusted);
     let newest = reported.values().map(|status| history(status)).max()?;
     reported.retain(|_, status| history(status) == newest);
     let reports = reported.iter().filter_map(|(node, status)| Some((*node, status.report?)));

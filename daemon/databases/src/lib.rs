@@ -2,7 +2,7 @@
 //! share it.
 //!
 //! An instance is one PostgreSQL server of a database. Each node derives an
-//! [`agent_protocol::InstanceSpec`] from State and the [`database_config`], and sends it to the
+//! [`agent_protocol::PostgresInstanceSpec`] from State and the [`database_config`], and sends it to the
 //! instance's agent. The agent follows [`agent_rules`] and responds with a status. On the master,
 //! [`failover_controller`] turns these statuses into the steps of
 //! [`tiebeam_core::database_failover`], and [`database_health`] evaluates them for users.
@@ -15,8 +15,8 @@ pub mod database_config;
 pub mod database_health;
 pub mod database_problems;
 pub mod failover_controller;
-pub mod node_changes;
-pub mod node_requests;
+pub mod node_list_changes;
 pub mod server_parameters;
 pub mod size_units;
+pub mod volume_node_requests;
 pub mod wal_archive;

@@ -49,7 +49,7 @@ pub struct PostgresParameterValue {
     pub had_dash: bool,
 }
 
-fn is_managed(name: &str, value: &str) -> bool {
+fn is_reserved_parameter(name: &str, value: &str) -> bool {
     if name == "shared_preload_libraries" {
         return !value.split(',').all(|library| PRELOADABLE_LIBRARIES.contains(&library.trim()));
     }
@@ -89,7 +89,7 @@ pub fn parse_parameters(
         let value = value.trim();
         let unquoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
         let value = unquoted.unwrap_or(value).to_owned();
-        if is_managed(&name, &value) {
+        if is_reserved_parameter(&name, &value) {
             return Err(format!(
                 "{name} cannot be set, because failover or security depends on it: leave it out"
             ));

@@ -73,17 +73,17 @@ impl ResolvedDatabase {
 }
 
 impl DatabaseHealth {
-    fn archiver(&self) -> Option<&WalArchiverStatus> {
+    fn archiver_status(&self) -> Option<&WalArchiverStatus> {
         self.database.active_archive().and(self.primary()?.1.archiver.as_ref())
     }
 
     /// The archive, if its volume is gone, or if more WAL waits for it than the instances keep
     /// anyway. Further WAL would fill the primary's disk, and a failover would lose it.
-    pub fn archive_to_end(&self) -> Option<&WalArchiveConfig> {
+    pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
         if self.database.lacks_archive_volume {
             return self.database.active_archive();
         }
-        let archiver = self.archiver().filter(|archiver| archiver.error.is_some())?;
+        let archiver = self.archiver_status().filter(|archiver| archiver.error.is_some())?;
         let waiting_bytes = archiver.own_waiting_segments * SEGMENT_BYTES;
         self.database.active_archive().filter(|_| waiting_bytes > self.database.wal_keep_bytes())
     }
@@ -102,7 +102,7 @@ impl DatabaseHealth {
             return Some(format!("the WAL archive ended when the data was replaced: {remedy}"));
         }
         if let Some(WalArchiverStatus { waiting_segments, error: Some(error), .. }) =
-            self.archiver()
+            self.archiver_status()
         {
             return Some(format!("{waiting_segments} WAL segments wait for {volume}: {error}"));
         }

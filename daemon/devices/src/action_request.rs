@@ -6,8 +6,8 @@
 
 use crate::device_config::ProbeTarget;
 use crate::firmware::image::FirmwareFileNameSizeHash;
-use crate::pdu::PowerFeed;
-use crate::probe_protocol::{DeviceCredentials, SiteProgramGrant};
+use crate::pdu::ResolvedPduOutlet;
+use crate::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
 use crate::site_program::SiteProgram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub struct PreparedDeviceRequest {
     /// The permission to run a site program, or the reason why it is refused. The node that
     /// executes the request fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grant: Option<Result<SiteProgramGrant, String>>,
+    pub grant: Option<Result<SiteProgramExecPermission, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,9 +50,9 @@ pub enum DeviceActionRequest {
     /// Powers the device off, confirms the power state within `down_s` seconds, then powers it on
     /// and confirms again. Switches the PDU outlets in `feeds`, or uses the BMC if `feeds` is
     /// empty.
-    Cycle { down_s: u64, feeds: Vec<PowerFeed> },
+    Cycle { down_s: u64, feeds: Vec<ResolvedPduOutlet> },
     /// Switches outlets on.
-    Feed(Vec<PowerFeed>),
+    Feed(Vec<ResolvedPduOutlet>),
     /// Runs a site's program. `words` holds additional placeholder values.
     Program { program: SiteProgram, words: BTreeMap<String, String> },
     /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
@@ -75,7 +75,7 @@ pub enum BmcFirmwareUpdateRequest {
     /// restart.
     Fetch { url: String, item: String, at_once: bool },
     /// Upload the file in the request.
-    Upload(ImageUpload),
+    Upload(BmcImageUploadRequest),
     /// The BMC restarts itself.
     RestartBmc,
     /// Deletes the BMC task at the Redfish path `task`, if the task is still waiting for a restart.
@@ -86,7 +86,7 @@ pub enum BmcFirmwareUpdateRequest {
 
 /// A file upload, for a BMC that cannot fetch images itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImageUpload {
+pub struct BmcImageUploadRequest {
     pub file: FirmwareFileNameSizeHash,
     /// The Redfish path of the firmware component that the file updates.
     pub item: String,

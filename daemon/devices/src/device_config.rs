@@ -19,7 +19,7 @@ pub const OWN_FIELDS: [&str; 10] =
 /// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct DeviceEntry {
+pub struct DeviceConfigEntry {
     pub address: Option<String>,
     pub also: Vec<String>,
     pub bmc: Option<DeviceBmcConfig>,
@@ -38,7 +38,7 @@ pub struct DeviceEntry {
     per_day: Option<usize>,
     pub pins: DeviceTrustPins,
     pub profile: Option<String>,
-    pub repin: Option<RepinPolicy>,
+    pub repin: Option<BmcKeyRepinPolicy>,
     pub scheduler: Option<WorkloadManager>,
     pub ssh: Option<DeviceSshConfig>,
     up_s: Option<u16>,
@@ -49,7 +49,7 @@ pub struct DeviceEntry {
 /// The situations in which a job may automatically pin a BMC's new key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RepinPolicy {
+pub enum BmcKeyRepinPolicy {
     /// A job may pin the new key once, after that job has updated the BMC's firmware.
     AfterUpdate,
 }
@@ -240,7 +240,7 @@ pub struct ProbeTarget {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Device {
     /// The merged fields.
-    pub entry: DeviceEntry,
+    pub entry: DeviceConfigEntry,
     /// The connection details derived from the fields.
     pub target: ProbeTarget,
 }
@@ -266,7 +266,7 @@ pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
         .map_err(|why| RpcError::invalid(field, why))
 }
 
-impl DeviceEntry {
+impl DeviceConfigEntry {
     /// Validates the constraints that the field types do not express.
     ///
     /// # Errors
@@ -282,7 +282,7 @@ impl DeviceEntry {
         if self.ssh.iter().flat_map(|ssh| &ssh.user).any(|user| !is_valid_identifier(user, 64)) {
             return Err(RpcError::invalid("ssh", "a user has letters, digits, `-`, `_` and `.`"));
         }
-        if self.via.is_some() && self.via_selectors().is_empty() {
+        if self.via.is_some() && self.gateway_node_selectors().is_empty() {
             return Err(RpcError::invalid("via", "name nodes by id, name or label=value"));
         }
         if !(50..=600_000).contains(&self.poll_interval_ms()) {
@@ -323,7 +323,7 @@ impl DeviceEntry {
     }
 
     /// The selectors in `via`, which choose the nodes that can reach the device.
-    pub fn via_selectors(&self) -> Vec<String> {
+    pub fn gateway_node_selectors(&self) -> Vec<String> {
         let one = |via: &Value| match via {
             Value::Number(id) => Some(id.to_string()),
             other => other.as_str().map(str::to_owned),
@@ -397,7 +397,7 @@ impl ProbeTarget {
         template: &str,
     ) -> Result<ValidatedNetworkAddress, RpcError> {
         let address = self
-            .expand_template(template, &BTreeMap::new())
+            .expand_placeholders(template, &BTreeMap::new())
             .and_then(|text| ValidatedNetworkAddress::parse(&text));
         address.map_err(|why| RpcError::invalid(field, why))
     }
@@ -407,7 +407,7 @@ impl ProbeTarget {
     ///
     /// # Errors
     /// The template refers to a label or a BMC that the device lacks.
-    pub fn expand_template(
+    pub fn expand_placeholders(
         &self,
         template: &str,
         words: &BTreeMap<String, String>,
@@ -455,7 +455,8 @@ mod tests {
 
     #[test]
     fn the_importer_knows_every_field() {
-        let error = deserialize_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
+        let error =
+            deserialize_fields::<DeviceConfigEntry>(&json!({"unknown": 1})).unwrap_err().message;
         let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
         assert!(expected.eq(tiebeam_inventory::device_fields::NAMES), "{error}");
     }

@@ -34,7 +34,7 @@ pub fn json_array_strings(list: &Value) -> impl Iterator<Item = &str> {
 
 /// Splits the comma-separated lists of a parameter into single selectors.
 pub fn split_selectors(lists: &[String]) -> impl Iterator<Item = &str> {
-    lists.iter().flat_map(|list| hostlist::split_items(list))
+    lists.iter().flat_map(|list| hostlist::split_outside_brackets(list))
 }
 
 /// Whether a string matches a pattern in which `*` matches any substring.

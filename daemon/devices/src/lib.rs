@@ -31,7 +31,7 @@ pub mod probe_protocol;
 mod reboot_escalation;
 pub mod registry;
 mod registry_validation;
-pub mod restart_watch;
+pub mod restart_detection;
 pub mod site_program;
 pub mod slurm_node_state;
 pub mod status_table;

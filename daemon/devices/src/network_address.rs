@@ -74,7 +74,7 @@ impl fmt::Display for ValidatedNetworkAddress {
 /// An item is none of these, or there are too many addresses.
 pub fn expand_addresses(lists: &[String]) -> Result<BTreeSet<ValidatedNetworkAddress>, String> {
     let mut all = BTreeSet::new();
-    for item in lists.iter().flat_map(|list| hostlist::split_items(list)) {
+    for item in lists.iter().flat_map(|list| hostlist::split_outside_brackets(list)) {
         let texts = match (item.parse::<IpNet>(), ValidatedNetworkAddress::try_parse(item)) {
             (Ok(net), _) => net.hosts().take(SWEPT_MAX + 1).map(|ip| ip.to_string()).collect(),
             (_, Some(_)) => vec![item.to_owned()],

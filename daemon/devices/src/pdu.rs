@@ -60,7 +60,7 @@ pub struct SnmpOutletOidAndValues {
 
 /// A PDU outlet that powers a device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PowerFeed {
+pub struct ResolvedPduOutlet {
     /// The outlet's name in the device's entry, such as `pdu7:12`.
     pub name: String,
     /// The PDU's address, with its port.

@@ -3,7 +3,7 @@
 use crate::device_config::Device;
 use crate::device_selector::json_array_strings;
 use crate::network_address::ValidatedNetworkAddress;
-use crate::pdu::PowerFeed;
+use crate::pdu::ResolvedPduOutlet;
 use crate::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -17,7 +17,7 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// The name is malformed, or its device is no power distribution unit.
-    pub fn resolve_outlet(&self, name: &str) -> Result<PowerFeed, RpcError> {
+    pub fn resolve_outlet(&self, name: &str) -> Result<ResolvedPduOutlet, RpcError> {
         let form = || RpcError::invalid("outlets", "write DEVICE:NUMBER, of a device with `pdu`");
         let (unit, outlet) = name.split_once(':').ok_or_else(form)?;
         find_entry(&self.devices, ("outlets", "device"), unit)?;
@@ -26,14 +26,14 @@ impl DeviceRegistry {
         let (control, status) = pdu.outlet_snmp_objects(outlet).ok_or_else(form)?;
         let address = ValidatedNetworkAddress { port: pdu.port.or(Some(161)), ..target.address };
         let credential = pdu.credential.unwrap_or_default();
-        Ok(PowerFeed { name: name.to_owned(), address, credential, control, status })
+        Ok(ResolvedPduOutlet { name: name.to_owned(), address, credential, control, status })
     }
 
     /// Reduces the registry to the devices that an action on `device` needs: its PDUs and the other
     /// devices on them. This saves memory, because hundreds of actions run at once, each with its
     /// own copy.
     #[must_use]
-    pub fn retain_pdu_neighbors(mut self, device: &Device) -> DeviceRegistry {
+    pub fn retain_devices_sharing_pdus(mut self, device: &Device) -> DeviceRegistry {
         let is_near =
             |name: &str| device.entry.outlets.iter().any(|own| pdu_name(own) == pdu_name(name));
         self.devices.retain(|name, entry| {
@@ -44,7 +44,7 @@ impl DeviceRegistry {
 
     /// Whether a device other than `device` is connected to this outlet, under any spelling of its
     /// number.
-    pub fn is_outlet_shared(&self, feed: &PowerFeed, device: &str) -> bool {
+    pub fn is_outlet_shared(&self, feed: &ResolvedPduOutlet, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
         let outlets = others.flat_map(|(_, entry)| json_array_strings(&entry["outlets"]));
         let of_unit = outlets.filter(|name| pdu_name(name) == pdu_name(&feed.name));
@@ -70,7 +70,7 @@ mod tests {
             devices: serde_json::from_value(devices).unwrap(),
             ..DeviceRegistry::default()
         };
-        let near = all.clone().retain_pdu_neighbors(&all.resolve_device("n1").unwrap());
+        let near = all.clone().retain_devices_sharing_pdus(&all.resolve_device("n1").unwrap());
         assert!(near.devices.keys().eq(["n1", "n2", "pdu7"]));
         for registry in [all, near] {
             let is_shared =

@@ -102,7 +102,7 @@ impl DeviceProbeKind {
 /// A node's permission to run a site's program.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SiteProgramGrant {
+pub struct SiteProgramExecPermission {
     /// The program's path, as listed in the node's `exec.allow` setting.
     pub program: PathBuf,
     /// The uid and gid under which the program runs.
@@ -119,7 +119,7 @@ pub struct DevicePollProbeMessage {
     /// The device poll to perform, with its secrets decrypted.
     pub survey: DevicePollRequest,
     /// For each program, the permission from this node's settings, or the reason for refusing it.
-    pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
+    pub grants: BTreeMap<String, Result<SiteProgramExecPermission, String>>,
 }
 
 /// The reports by device name, or the failure of the entire probe request.

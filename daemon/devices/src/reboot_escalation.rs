@@ -4,7 +4,7 @@ use crate::action_request::{DeviceActionRequest, PowerRequest};
 use crate::device_config::Device;
 use crate::escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
 use crate::machine_status::MachineStatus;
-use crate::pdu::PowerFeed;
+use crate::pdu::ResolvedPduOutlet;
 use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
 
@@ -62,9 +62,13 @@ impl RebootEscalationStep {
     }
 }
 
-fn unshared_outlets(registry: &DeviceRegistry, device: &Device) -> Result<Vec<PowerFeed>, String> {
+fn unshared_outlets(
+    registry: &DeviceRegistry,
+    device: &Device,
+) -> Result<Vec<ResolvedPduOutlet>, String> {
     let feeds = device.entry.outlets.iter().map(|name| registry.resolve_outlet(name));
-    let feeds: Vec<PowerFeed> = feeds.collect::<Result<_, _>>().map_err(|error| error.message)?;
+    let feeds: Vec<ResolvedPduOutlet> =
+        feeds.collect::<Result<_, _>>().map_err(|error| error.message)?;
     match feeds.iter().find(|feed| registry.is_outlet_shared(feed, &device.target.name)) {
         Some(shared) => Err(format!("another device hangs on {}", shared.name)),
         None if feeds.is_empty() => Err("the device has no outlets".to_owned()),

@@ -4,7 +4,7 @@
 //! [`DeviceRegistry::validate`], and writes the difference.
 
 use crate::check_kind::{self, DeviceCheck};
-use crate::device_config::{Device, DeviceEntry, deserialize_fields};
+use crate::device_config::{Device, DeviceConfigEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::DirectoryOrS3Volume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteProgram;
@@ -128,8 +128,10 @@ impl DeviceRegistry {
         let profile = profile.map(|name| find_entry(&self.profiles, ("profile", "profile"), name));
         let layers = [self.profiles.get(DEFAULT_PROFILE), profile.transpose()?, Some(own)];
         let merge = |below, layer| merge_patch(Some(below), layer);
-        deserialize_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
-            .into_device(name)
+        deserialize_fields::<DeviceConfigEntry>(
+            &layers.into_iter().flatten().fold(json!({}), merge),
+        )?
+        .into_device(name)
     }
 
     /// The program of this name.

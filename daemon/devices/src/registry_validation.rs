@@ -3,7 +3,7 @@
 use crate::advice_rule::DeviceAdviceRule;
 use crate::check_kind::DeviceCheck;
 use crate::device_config::{
-    BmcProtocol, Device, DeviceEntry, OWN_FIELDS, check_name, deserialize_fields,
+    BmcProtocol, Device, DeviceConfigEntry, OWN_FIELDS, check_name, deserialize_fields,
 };
 use crate::escalation_step::RebootEscalationStep;
 use crate::pdu::PduConfig;
@@ -30,7 +30,7 @@ impl DeviceRegistry {
     /// Returns an error that names the entry and its invalid field.
     pub fn validate(&self) -> Result<(), RpcError> {
         for (name, fields) in &self.programs {
-            self.validate_check_program(name, fields).map_err(prefix_error_with(name))?;
+            self.validate_site_program(name, fields).map_err(prefix_error_with(name))?;
         }
         for (name, fields) in &self.profiles {
             self.validate_profile(fields).map_err(prefix_error_with(name))?;
@@ -83,7 +83,7 @@ impl DeviceRegistry {
         Ok(())
     }
 
-    fn validate_check_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
+    fn validate_site_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
         let is_built_in = !matches!(DeviceCheck::from_name(name), DeviceCheck::Program(_));
         if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
@@ -100,7 +100,7 @@ impl DeviceRegistry {
         }
     }
 
-    fn validate_device_entry(&self, entry: &DeviceEntry) -> Result<(), RpcError> {
+    fn validate_device_entry(&self, entry: &DeviceConfigEntry) -> Result<(), RpcError> {
         entry.validate()?;
         entry.host.iter().try_for_each(|host| self.resolve_vcenter_host(host).map(drop))?;
         entry.ladder.iter().try_for_each(|rungs| self.validate_escalation_steps(rungs))?;

@@ -16,7 +16,7 @@ fn strip_state_flags(state: &str) -> &str {
 
 /// Whether the Slurm node state indicates running jobs. Other states may hide jobs. For example, an
 /// `idle` node may have a suspended job.
-pub fn has_visible_jobs(state: &str) -> bool {
+pub fn indicates_running_jobs(state: &str) -> bool {
     ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
 }
 

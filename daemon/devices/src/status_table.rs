@@ -135,7 +135,7 @@ impl DeviceStatusQuery {
     }
 
     /// Whether the call asks for the default columns.
-    pub fn is_overview(&self) -> bool {
+    pub fn requests_default_columns(&self) -> bool {
         self.selectors.iter().any(|word| matches!(word, DeviceCheckSelector::All))
     }
 

@@ -1,7 +1,8 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::device_config::{
-    BmcConnectionSettings, Device, DeviceEntry, DeviceTrustPins, HardwareIdentity, ProbeTarget,
+    BmcConnectionSettings, Device, DeviceConfigEntry, DeviceTrustPins, HardwareIdentity,
+    ProbeTarget,
 };
 use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
@@ -62,7 +63,7 @@ impl DeviceRegistry {
             Some(BmcConnectionSettings { address, credential, ..BmcConnectionSettings::default() });
         let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };
         let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
-        Ok(Device { entry: DeviceEntry::default(), target })
+        Ok(Device { entry: DeviceConfigEntry::default(), target })
     }
 
     /// Resolves a device's field `host` into the vCenter and the host's name.

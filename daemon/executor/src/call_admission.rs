@@ -12,11 +12,11 @@ use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
-use tiebeam_core::job_controls::JobControls;
+use tiebeam_core::job_change_control::JobChangeControlOptions;
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
 use tiebeam_core::raft_proposal::{
-    IdempotencyKeyAndDigest, JobPlan, JobSubmission, RequiredRights, SingleEntryJobProposal,
+    IdempotencyKeyAndDigest, JobPlan, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, feature_level, general_settings};
 use tiebeam_proto::limits::REPLANS_MAX;
@@ -45,9 +45,9 @@ pub struct AdmittedCall<F = NoFaults> {
     pub nonce: String,
     /// The time of admission.
     pub submitted: Time,
-    pub needs: Arc<RequiredRights>,
+    pub needs: Arc<RequiredJobRights>,
     pub locks: Arc<[JobPathLock]>,
-    pub controls: JobControls,
+    pub controls: JobChangeControlOptions,
     /// The digest of the call, to detect a reused request id.
     call_digest: String,
     faults: F,
@@ -86,14 +86,14 @@ pub fn admit_job_call<F: FaultInjector>(
     caller: JobCallContext,
     kwargs: JobCallOptions,
     (needs, digest, faults): (
-        impl FnOnce(&JobDeclaration, &Params) -> RequiredRights,
+        impl FnOnce(&JobDeclaration, &Params) -> RequiredJobRights,
         impl Fn(&Value) -> String,
         F,
     ),
 ) -> Result<AdmittedCall<F>, JobCallAdmissionError> {
-    job_call_validation::check_kwargs(declaration, &kwargs)
+    job_call_validation::check_options_fit_job(declaration, &kwargs)
         .map_err(JobCallAdmissionError::Malformed)?;
-    job_call_validation::check_kwargs_supported(declaration, &kwargs, state.feature_level)
+    job_call_validation::check_options_fit_feature_level(declaration, &kwargs, state.feature_level)
         .map_err(JobCallAdmissionError::Malformed)?;
     let params = job_call_validation::check_params(declaration, &kwargs.params)
         .map_err(JobCallAdmissionError::Malformed)?;
@@ -107,7 +107,7 @@ pub fn admit_job_call<F: FaultInjector>(
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
     let is_read_only = kwargs.dry_run && declaration.kind == Kind::Act;
-    let locks = if is_read_only { Vec::new() } else { declaration.locks_of_call(state, &params) };
+    let locks = if is_read_only { Vec::new() } else { declaration.required_locks(state, &params) };
     let needs = Arc::new(needs);
     let locks = locks.into();
     let call_digest = match kwargs.request_id {
@@ -126,12 +126,12 @@ pub fn admit_job_call<F: FaultInjector>(
     let saves_plan = kwargs.dry_run
         && declaration.kind != Kind::Read
         && state.feature_level >= feature_level::CHANGE_CONTROL;
-    let controls = JobControls {
+    let controls = JobChangeControlOptions {
         call_digest: (saves_plan || kwargs.plan.is_some())
             .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
         confirm_within_s: kwargs.confirm_within_s,
         plugin: declaration.plugin.map(|job| job.plugin.clone()),
-        ..JobControls::default()
+        ..JobChangeControlOptions::default()
     };
     Ok(AdmittedCall {
         declaration,
@@ -205,7 +205,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     ) -> JobSubmission {
         let declaration = self.declaration;
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
-        let declared_s = declaration.deadline_of_call(state, &self.params);
+        let declared_s = declaration.declared_deadline_s(state, &self.params);
         let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
         // Without the nonce, a short pruned record could be recovered from its hash by brute force.
         let stores_nonce =
@@ -228,8 +228,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
             term,
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
-            start: self.start_condition(state, deadline_s),
-            controls: (self.controls != JobControls::default())
+            start: self.build_start_window(state, deadline_s),
+            controls: (self.controls != JobChangeControlOptions::default())
                 .then(|| Arc::new(self.controls.clone())),
         }
     }
@@ -242,7 +242,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         }
     }
 
-    fn start_condition(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
+    fn build_start_window(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
         let not_before = self.kwargs.not_before;
         let is_patient = self.declaration.is_patient;
         let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
@@ -285,7 +285,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     pub fn try_reserve_single_entry(
         &self,
         state: &State,
-        inflight_locks: &mut ProposedJobLocks,
+        inflight_locks: &mut InFlightJobLocks,
     ) -> bool {
         self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
@@ -296,11 +296,11 @@ impl<F: FaultInjector> AdmittedCall<F> {
 /// The locks of single-entry jobs that are proposed but not yet applied. The replicated state
 /// tracks only the locks of running and waiting jobs.
 #[derive(Clone, Debug, Default)]
-pub struct ProposedJobLocks {
+pub struct InFlightJobLocks {
     locks: HeldJobLockTable,
 }
 
-impl ProposedJobLocks {
+impl InFlightJobLocks {
     /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
     pub fn reserve(&mut self, state: &State, locks: &[JobPathLock]) -> bool {
         if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
@@ -325,7 +325,7 @@ pub struct StartedJob {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum SubmitOutcome {
+pub enum JobSubmitOutcome {
     /// The job was accepted and has an id.
     Started(StartedJob),
     /// A configuration path that the job function read has changed since the read.
@@ -335,15 +335,15 @@ pub enum SubmitOutcome {
 }
 
 /// Converts the result of applying a job submission into the outcome for the caller.
-pub fn to_submit_outcome(answer: ApplyResult) -> SubmitOutcome {
+pub fn to_submit_outcome(answer: ApplyResult) -> JobSubmitOutcome {
     match answer {
-        ApplyResult::Job { id, record } => SubmitOutcome::Started(StartedJob { id, record }),
-        ApplyResult::Existing { id } => SubmitOutcome::Started(StartedJob { id, record: None }),
-        ApplyResult::Stale => SubmitOutcome::Stale,
-        ApplyResult::Refused(error) => SubmitOutcome::Refused(error),
+        ApplyResult::Job { id, record } => JobSubmitOutcome::Started(StartedJob { id, record }),
+        ApplyResult::Existing { id } => JobSubmitOutcome::Started(StartedJob { id, record: None }),
+        ApplyResult::Stale => JobSubmitOutcome::Stale,
+        ApplyResult::Refused(error) => JobSubmitOutcome::Refused(error),
         ApplyResult::Done | ApplyResult::Cancel(_) => {
             let text = "the log gave an answer that does not fit";
-            SubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
+            JobSubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
         }
     }
 }
@@ -394,7 +394,7 @@ mod tests {
     #[test]
     fn inflight_locks_conflict_until_released() {
         let state = State::default();
-        let mut inflight_locks = ProposedJobLocks::default();
+        let mut inflight_locks = InFlightJobLocks::default();
         let one = [JobPathLock::write("a")];
         let other = [JobPathLock::read("a"), JobPathLock::write("b")];
         assert!(inflight_locks.reserve(&state, &one));
@@ -426,8 +426,8 @@ mod tests {
     fn unexpected_apply_result_is_an_error() {
         let existing = ApplyResult::Existing { id: "11.4".to_owned() };
         let started = StartedJob { id: "11.4".to_owned(), record: None };
-        assert_eq!(to_submit_outcome(existing), SubmitOutcome::Started(started));
-        assert_eq!(to_submit_outcome(ApplyResult::Stale), SubmitOutcome::Stale);
-        assert!(matches!(to_submit_outcome(ApplyResult::Done), SubmitOutcome::Refused(_)));
+        assert_eq!(to_submit_outcome(existing), JobSubmitOutcome::Started(started));
+        assert_eq!(to_submit_outcome(ApplyResult::Stale), JobSubmitOutcome::Stale);
+        assert!(matches!(to_submit_outcome(ApplyResult::Done), JobSubmitOutcome::Refused(_)));
     }
 }

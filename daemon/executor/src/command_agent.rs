@@ -52,7 +52,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
             return found;
         }
         for job in state.running.iter().filter_map(|sequence| state.jobs.get(sequence)) {
-            for command in job.open_commands().filter(|command| command.node == self.own) {
+            for command in job.unfinished_commands().filter(|command| command.node == self.own) {
                 let name = (job.sequence, command.key.clone());
                 if self.tracked.insert(name.clone()) {
                     found.push(NodeCommandStateMachine {
@@ -62,7 +62,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
                         node: self.own,
                         epoch: command.epoch,
                         command: Some(command.clone()),
-                        stage: CommandTrackerStage::Query,
+                        stage: NodeCommandStage::Query,
                     });
                 }
             }
@@ -78,7 +78,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
                         node: self.own,
                         epoch: term,
                         command: None,
-                        stage: CommandTrackerStage::Fence,
+                        stage: NodeCommandStage::Fence,
                     });
                 }
             }
@@ -97,7 +97,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
 }
 
 #[derive(Clone, Debug)]
-enum CommandTrackerStage {
+enum NodeCommandStage {
     Query,
     Start,
     Wait,
@@ -175,7 +175,7 @@ pub struct NodeCommandStateMachine<F = NoFaults> {
     epoch: u64,
     /// The tracked command, or `None` if its job ended before the command's result was known.
     command: Option<JobNodeCommand>,
-    stage: CommandTrackerStage,
+    stage: NodeCommandStage,
 }
 
 impl<F: FaultInjector> NodeCommandStateMachine<F> {
@@ -201,15 +201,15 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     /// The next action for the command.
     pub fn next_action(&self, state: &State) -> CommandAgentAction {
         match &self.stage {
-            CommandTrackerStage::Query => CommandAgentAction::Query,
-            CommandTrackerStage::Start => CommandAgentAction::Start,
-            CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd => CommandAgentAction::Wait,
-            CommandTrackerStage::Fence => CommandAgentAction::Fence(STOPPED.to_owned()),
-            CommandTrackerStage::FenceUnstarted(end) => {
+            NodeCommandStage::Query => CommandAgentAction::Query,
+            NodeCommandStage::Start => CommandAgentAction::Start,
+            NodeCommandStage::Wait | NodeCommandStage::WaitForEnd => CommandAgentAction::Wait,
+            NodeCommandStage::Fence => CommandAgentAction::Fence(STOPPED.to_owned()),
+            NodeCommandStage::FenceUnstarted(end) => {
                 CommandAgentAction::Fence(end.evidence.clone().unwrap_or_default())
             }
-            CommandTrackerStage::Stop => CommandAgentAction::Stop,
-            CommandTrackerStage::Report(end) => {
+            NodeCommandStage::Stop => CommandAgentAction::Stop,
+            NodeCommandStage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.command_id.0);
                 if in_doubt && end.result == CommandOutcomeKind::Indeterminate {
                     // The job has already ended as indeterminate. Reporting another unknown result
@@ -225,19 +225,19 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                     sealed_result: None,
                 }))
             }
-            CommandTrackerStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
-            CommandTrackerStage::RetryLater if self.is_in_doubt(state) => {
+            NodeCommandStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
+            NodeCommandStage::RetryLater if self.is_in_doubt(state) => {
                 CommandAgentAction::Sleep(DOUBT_RETRY_US)
             }
-            CommandTrackerStage::RetryLater => CommandAgentAction::Leave,
-            CommandTrackerStage::Done => CommandAgentAction::Leave,
+            NodeCommandStage::RetryLater => CommandAgentAction::Leave,
+            NodeCommandStage::Done => CommandAgentAction::Leave,
         }
     }
 
     /// Processes the result of the last [`NodeCommandStateMachine::next_action`].
     pub fn on_result(&mut self, result: CommandAgentActionResult) {
         use CommandAgentActionResult as ActionResult;
-        use CommandTrackerStage as Stage;
+        use NodeCommandStage as Stage;
         let none =
             |kind, evidence| Box::new(CommandResultAndOutput::without_run_details(kind, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Done);
@@ -320,7 +320,7 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     pub fn is_in_progress(&self) -> bool {
         matches!(
             self.stage,
-            CommandTrackerStage::Query | CommandTrackerStage::Start | CommandTrackerStage::Wait
+            NodeCommandStage::Query | NodeCommandStage::Start | NodeCommandStage::Wait
         )
     }
 
@@ -335,18 +335,18 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
 
     /// Whether only a report or a retry remains for this command. A node that shuts down need not
     /// wait for either, because the node resumes the command after its next start.
-    pub fn can_resume_later(&self) -> bool {
+    pub fn can_resume_after_restart(&self) -> bool {
         matches!(
             self.stage,
-            CommandTrackerStage::Report(_)
-                | CommandTrackerStage::ReportBackoff(_)
-                | CommandTrackerStage::RetryLater
+            NodeCommandStage::Report(_)
+                | NodeCommandStage::ReportBackoff(_)
+                | NodeCommandStage::RetryLater
         )
     }
 
     /// Starts stopping the command, from any stage.
     pub fn begin_stopping(&mut self) {
-        self.stage = CommandTrackerStage::Fence;
+        self.stage = NodeCommandStage::Fence;
     }
 }
 
@@ -362,7 +362,7 @@ mod tests {
             node: 11,
             epoch: 3,
             command: None,
-            stage: CommandTrackerStage::Query,
+            stage: NodeCommandStage::Query,
         }
     }
 
@@ -482,7 +482,7 @@ mod tests {
                 "it was not started on this node".to_owned(),
             ));
             assert_eq!(tracker.next_action(&state), CommandAgentAction::Sleep(DOUBT_RETRY_US));
-            assert!(tracker.can_resume_later(), "a node that stops does not wait for it");
+            assert!(tracker.can_resume_after_restart(), "a node that stops does not wait for it");
             assert_eq!(
                 tracker.next_action(&State::default()),
                 CommandAgentAction::Leave,
@@ -495,7 +495,7 @@ mod tests {
         tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Refused)));
         assert_eq!(reported(&tracker), "refused");
         let mut lost = tracker.clone();
-        lost.stage = CommandTrackerStage::Report(end(CommandOutcomeKind::Indeterminate));
+        lost.stage = NodeCommandStage::Report(end(CommandOutcomeKind::Indeterminate));
         assert_eq!(
             lost.next_action(&state),
             CommandAgentAction::Leave,

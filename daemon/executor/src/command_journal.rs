@@ -10,7 +10,7 @@
 //! program did not run. `void` withdraws that intent, and `refused` forbids all later intents. The
 //! daemon writes `lost` if a shim exited without writing `ended`.
 
-use crate::command_result::JournalEndLine;
+use crate::command_result::CommandExitDetails;
 use crate::fault_injection::{FaultInjector, SkippableExecutorStep};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ pub enum JournalLine<P> {
         pid: i32,
     },
     /// The program and its process tree have ended.
-    Ended(Box<JournalEndLine>),
+    Ended(Box<CommandExitDetails>),
     /// The attempt was withdrawn before the program ran.
     Void {
         /// The nonce of the attempt.
@@ -79,7 +79,7 @@ pub struct CommandJournalSummary<P> {
     pub running: Option<(P, Option<PathBuf>, i64)>,
     /// The program's process.
     pub program: Option<i32>,
-    pub ended: Option<Box<JournalEndLine>>,
+    pub ended: Option<Box<CommandExitDetails>>,
     pub refused: Option<String>,
     /// Diagnostic details if the supervising shim process exited without recording the command's
     /// end.
@@ -237,7 +237,7 @@ pub enum CommandJournalStatus<'a> {
     /// The supervising shim process exited without writing the journal's `ended` line. The caller
     /// confirms this while holding the journal's lock, and then writes a `lost` line.
     Vanished,
-    Ended(&'a JournalEndLine),
+    Ended(&'a CommandExitDetails),
     /// The command may have run. Only inspecting its effects can tell.
     Unknown(String),
     /// The command did not run and never will.

@@ -38,7 +38,7 @@ impl CommandOutcomeKind {
 /// A command's exit details, as the supervising shim process writes them into the command's
 /// journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JournalEndLine {
+pub struct CommandExitDetails {
     pub result: CommandOutcomeKind,
     /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,

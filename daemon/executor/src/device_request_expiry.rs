@@ -13,7 +13,8 @@ const REQUESTS_MAX: usize = 128;
 /// are used, because a node that was partitioned applies an old intent entry as if the entry were
 /// new.
 pub fn remaining_send_time_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
-    let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
+    let open =
+        state.jobs.get(&job).and_then(|job| job.unfinished_commands().find(|one| one.key == key));
     let wanted =
         open.filter(|one| one.terms.restores || !should_stop_commands(state, job, clock_us));
     wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
@@ -28,7 +29,7 @@ pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> 
 
 /// Whether a node can take one more concurrent device request.
 pub fn has_free_device_request_slot(state: &State, node: u32) -> bool {
-    let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
+    let open = state.running.iter().flat_map(|job| state.jobs[job].unfinished_commands());
     open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
         < REQUESTS_MAX
 }
@@ -41,6 +42,7 @@ pub fn has_pending_device_requests(state: &State, job: u64) -> bool {
     let is_restoring =
         |one: &JobNodeCommand| one.terms.restores && state.clock_us < one.deadline_us;
     job.unresolved_device_requests().next().is_some()
-        || job.open_commands().any(is_restoring)
-        || running.any(|part| part.own_device_action().is_some() && part.child_key(job).is_some())
+        || job.unfinished_commands().any(is_restoring)
+        || running
+            .any(|part| part.own_device_action().is_some() && part.key_within_parent(job).is_some())
 }

@@ -323,7 +323,7 @@ fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
 
 /// Replaces a job result that is too large for a log entry. The result's writes are dropped, so a
 /// success becomes a failure. Any other outcome only loses its output.
-pub fn replace_oversized_plan(plan: JobPlan) -> JobPlan {
+pub fn replace_oversized_job_result(plan: JobPlan) -> JobPlan {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
         other => other,
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
     use tiebeam_core::fixture;
     use tiebeam_core::raft_proposal::{
-        Body, CancelJobProposal, ConfigPathRead, JobSubmission, PlannedStateWrite,
+        Body, CancelJobProposal, ConfigReadSetEntry, JobSubmission, PlannedStateWrite,
         ScheduleJobProposal, SingleEntryJobProposal,
     };
 
@@ -414,7 +414,7 @@ mod tests {
             let open = vec!["run-n11".to_owned()];
             let plan =
                 JobPlan { output, open: open.clone(), ..JobPlan::unsuccessful(7, outcome, "") };
-            let short = replace_oversized_plan(plan);
+            let short = replace_oversized_job_result(plan);
             assert_eq!((short.outcome, short.base_revision, short.open), (told, 7, open));
             assert_eq!((short.output, short.writes.len()), (None, 0));
         }
@@ -519,7 +519,7 @@ mod tests {
         change(&mut state, 1);
         let mut run = new_driver(&state);
         assert_eq!(run.state_seen_by_job().revision, 1, "the revision that it was scheduled on");
-        let read = ConfigPathRead { path: "app/a".into(), seen: None };
+        let read = ConfigReadSetEntry { path: "app/a".into(), seen: None };
         let plan =
             JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
         let finish = run.build_finish_proposal(LEADERSHIP, plan, Time(4)).expect("it leads");

@@ -20,8 +20,8 @@ pub mod device_request_expiry;
 pub mod fault_injection;
 pub mod job_function_driver;
 pub mod node_command_steps;
-pub mod plan_binding;
-pub mod scheduled_runs;
+pub mod refused_scheduled_run;
+pub mod saved_plan_binding;
 pub mod scheduler;
 
 use tiebeam_core::State;

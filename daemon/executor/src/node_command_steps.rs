@@ -51,7 +51,11 @@ pub enum CommandNodeLiveness {
 impl CommandNodeLiveness {
     /// Classifies a command's node as online, offline or timed out, after the job has waited
     /// `waited_us` for the node with a timeout of `timeout_us`.
-    pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> CommandNodeLiveness {
+    pub fn from_offline_duration(
+        online: bool,
+        waited_us: u64,
+        timeout_us: u64,
+    ) -> CommandNodeLiveness {
         match online {
             true => CommandNodeLiveness::Online,
             false if waited_us < timeout_us => CommandNodeLiveness::Offline,
@@ -142,7 +146,7 @@ pub enum CommandIntentOutcome {
 /// Decides what the job function does after proposing a log entry that starts a command (an intent
 /// entry) or records a value. If the proposal's outcome is unknown, the job does not become
 /// indeterminate, because a command runs only after its entry has been applied.
-pub fn handle_intent_outcome(
+pub fn decide_after_intent_proposal(
     state: &State,
     job: u64,
     outcome: ProposalOutcome<'_>,
@@ -233,7 +237,7 @@ mod tests {
     fn intent_with_unknown_outcome_is_retried() {
         let state = State::default();
         let leadership = Leadership { is_leader: true, term: 3 };
-        let told = |told| handle_intent_outcome(&state, 7, told, leadership);
+        let told = |told| decide_after_intent_proposal(&state, 7, told, leadership);
         assert_eq!(told(ProposalOutcome::Unknown), CommandIntentOutcome::RetryIn(0));
         assert_eq!(
             told(ProposalOutcome::NotMaster),
@@ -243,8 +247,12 @@ mod tests {
             told(ProposalOutcome::TooBusy),
             CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
         );
-        let gone =
-            handle_intent_outcome(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
+        let gone = decide_after_intent_proposal(
+            &state,
+            7,
+            ProposalOutcome::NotMaster,
+            Leadership::default(),
+        );
         assert!(matches!(
             gone,
             CommandIntentOutcome::Refused(CommandGiveUpReason::Indeterminate(_))
@@ -257,7 +265,8 @@ mod tests {
         state.clock_us = state.jobs[&1].deadline_us;
         let answer = apply_next_entry(&mut state, command_intent_entry(11)).0;
         let leadership = Leadership { is_leader: true, term: 1 };
-        let next = handle_intent_outcome(&state, 1, ProposalOutcome::Applied(&answer), leadership);
+        let next =
+            decide_after_intent_proposal(&state, 1, ProposalOutcome::Applied(&answer), leadership);
         assert!(
             matches!(next, CommandIntentOutcome::Refused(CommandGiveUpReason::Late(_))),
             "{next:?}"
@@ -299,11 +308,11 @@ mod tests {
         let asks =
             |state: &State, node| next_command_action(state, (1, "run-n11"), "d", false, node);
         assert_eq!(
-            asks(&state, CommandNodeLiveness::from_wait(false, 2, 3)),
+            asks(&state, CommandNodeLiveness::from_offline_duration(false, 2, 3)),
             NextCommandStep::AwaitNode
         );
         let NextCommandStep::GiveUpNode(key) =
-            asks(&state, CommandNodeLiveness::from_wait(false, 3, 3))
+            asks(&state, CommandNodeLiveness::from_offline_duration(false, 3, 3))
         else {
             panic!("it was waited for long enough")
         };

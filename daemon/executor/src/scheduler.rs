@@ -24,7 +24,7 @@ pub const POLL_INTERVAL_US: u64 = 1_000_000;
 const COMMITTED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
-pub struct SchedulerView<'a> {
+pub struct SchedulerInput<'a> {
     /// This node's id.
     pub own: u32,
     /// Whether this node leads, and in which term.
@@ -80,7 +80,7 @@ impl SchedulerAction {
 
 /// The time of the scheduler's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NextWakeup {
+pub enum NextSchedulerWakeup {
     /// Wake up after this many microseconds and not earlier. The delay lets one log entry mark many
     /// jobs as committed.
     After(u64),
@@ -94,7 +94,7 @@ pub struct SchedulerOutput {
     /// The actions to perform in order. Each proposal must complete before the next is made.
     pub actions: Vec<SchedulerAction>,
     /// The time at which the scheduler must run again, once `actions` have been performed.
-    pub wakeup: NextWakeup,
+    pub wakeup: NextSchedulerWakeup,
 }
 
 /// The job scheduler. It is idle unless this node is the master.
@@ -122,14 +122,14 @@ impl<F: FaultInjector> Scheduler<F> {
     /// Returns the actions that are due, and the time of the next step.
     pub fn next_actions(
         &mut self,
-        input: SchedulerView<'_>,
+        input: SchedulerInput<'_>,
         members: &impl MemberProgressSource,
     ) -> SchedulerOutput {
         if !input.leadership.is_master(input.state) {
             self.first_seen_us.clear();
             return SchedulerOutput {
                 actions: Vec::new(),
-                wakeup: NextWakeup::OnNotify(POLL_INTERVAL_US),
+                wakeup: NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
         let due = input.state.due_jobs();
@@ -144,18 +144,18 @@ impl<F: FaultInjector> Scheduler<F> {
         }
         let new = due.run.into_iter().filter(|job| self.running.insert(*job));
         actions.extend(new.map(SchedulerAction::Run));
-        actions.extend(self.mark_committed_actions(input, &due.commit, members));
+        actions.extend(self.build_mark_committed_actions(input, &due.commit, members));
         let waits = !due.commit.is_empty();
         let wakeup = if waits {
-            NextWakeup::After(COMMIT_EVERY_US)
+            NextSchedulerWakeup::After(COMMIT_EVERY_US)
         } else {
-            NextWakeup::OnNotify(POLL_INTERVAL_US)
+            NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US)
         };
         SchedulerOutput { actions, wakeup }
     }
 
     /// The waiting jobs that are past their deadline. The queue is scanned only periodically.
-    fn scan_overdue_jobs(&mut self, input: SchedulerView<'_>) -> Vec<u64> {
+    fn scan_overdue_jobs(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
         if input.now_us < self.next_check_us {
             return Vec::new();
         }
@@ -175,9 +175,9 @@ impl<F: FaultInjector> Scheduler<F> {
     /// Returns `MarkCommitted` actions for the config changes that the awaited members have
     /// applied, or whose wait has timed out. Changes that the same members still lack are grouped
     /// into one action, and thus one log entry.
-    fn mark_committed_actions(
+    fn build_mark_committed_actions(
         &mut self,
-        input: SchedulerView<'_>,
+        input: SchedulerInput<'_>,
         changes: &[(u64, u64)],
         members: &impl MemberProgressSource,
     ) -> Vec<SchedulerAction> {

@@ -4,8 +4,8 @@
 use super::bucket_request::{
     BucketError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
 };
-use super::byte_range::DownloadHead;
-use super::http_connection::{HttpConnection, HttpEndpointScope};
+use super::byte_range::RangeResponseHead;
+use super::http_connection::{HttpConnection, ServedHttpEndpoints};
 use super::http_response::{self, ByteStream, HttpResponse};
 use super::request_body;
 use super::request_credentials::{self, UnverifiedCredentials};
@@ -26,11 +26,11 @@ use std::sync::Arc;
 const PREFIX: &str = "/files";
 
 /// The part of a request's path that names a bucket or file. `None` for another endpoint.
-pub(super) fn encoded_path(scope: HttpEndpointScope, path: &str) -> Option<&str> {
+pub(super) fn strip_bucket_url_prefix(scope: ServedHttpEndpoints, path: &str) -> Option<&str> {
     let rest = match scope {
-        HttpEndpointScope::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
-        HttpEndpointScope::Rpc => path.strip_prefix(PREFIX)?,
-        HttpEndpointScope::Metrics | HttpEndpointScope::Join => return None,
+        ServedHttpEndpoints::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
+        ServedHttpEndpoints::Rpc => path.strip_prefix(PREFIX)?,
+        ServedHttpEndpoints::Metrics | ServedHttpEndpoints::Join => return None,
     };
     rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
 }
@@ -90,7 +90,7 @@ fn parse_request(
     let call = RpcCallContext {
         caller: None,
         facts: Arc::new(request_facts(FILES_PROTOCOL, parts, &connection.peer, node, None, bytes)),
-        source: connection.peer.login_source(),
+        source: connection.peer.login_throttling_source(),
         stop: connection.shared.drain.stop_token().clone(),
     };
     Ok(BucketRequest {
@@ -98,7 +98,7 @@ fn parse_request(
         path: path.into_owned(),
         credentials,
         scheme: request_credentials::auth_scheme(&parts.headers),
-        is_bucketfs_port: connection.role == HttpEndpointScope::BucketFs,
+        is_bucketfs_port: connection.role == ServedHttpEndpoints::BucketFs,
         call,
     })
 }
@@ -135,7 +135,7 @@ fn render_file(
     } else {
         let is_same_file = header(IF_RANGE).is_none_or(|known| known == etag);
         let head =
-            DownloadHead::for_range(parts.headers.get(RANGE).filter(|_| is_same_file), bytes);
+            RangeResponseHead::for_range(parts.headers.get(RANGE).filter(|_| is_same_file), bytes);
         if parts.method == Method::GET && !head.range.is_empty() {
             response = http_response::with_stream("application/octet-stream", read(head.range));
         }

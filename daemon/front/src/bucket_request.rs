@@ -67,7 +67,7 @@ pub struct UploadBody {
 
 impl UploadBody {
     /// The `Content-Length`. A chunked body has none.
-    pub fn announced_bytes(&self) -> Option<u64> {
+    pub fn content_length(&self) -> Option<u64> {
         self.incoming.size_hint().exact()
     }
 

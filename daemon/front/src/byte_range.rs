@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// The head of a download's response, and the bytes to send after it.
 #[derive(Debug)]
-pub struct DownloadHead {
+pub struct RangeResponseHead {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub range: Range<u64>,
@@ -23,9 +23,9 @@ fn parse_range(header: &HeaderValue, bytes: u64) -> Option<Range<u64>> {
     })
 }
 
-impl DownloadHead {
+impl RangeResponseHead {
     /// `wanted` is the request's `Range` header, and `bytes` the size of the file.
-    pub fn for_range(wanted: Option<&HeaderValue>, bytes: u64) -> DownloadHead {
+    pub fn for_range(wanted: Option<&HeaderValue>, bytes: u64) -> RangeResponseHead {
         let wanted = wanted.and_then(|header| parse_range(header, bytes));
         let content_range = wanted.as_ref().map(|range| match range.is_empty() {
             true => format!("bytes */{bytes}"),
@@ -43,6 +43,6 @@ impl DownloadHead {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        DownloadHead { status, headers, range }
+        RangeResponseHead { status, headers, range }
     }
 }

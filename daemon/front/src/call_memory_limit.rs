@@ -27,7 +27,7 @@ pub struct CallMemoryGuard {
 }
 
 impl UserCallMemoryTracker {
-    fn lock_user_bytes(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+    fn lock_usage_table(&self) -> MutexGuard<'_, HashMap<String, usize>> {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -41,7 +41,7 @@ impl UserCallMemoryTracker {
         if all < user_max {
             return Ok(());
         }
-        let (whose, limit) = match self.lock_user_bytes().get(user) {
+        let (whose, limit) = match self.lock_usage_table().get(user) {
             Some(own) if *own >= user_max => ("your", user_max),
             Some(_) if all >= all_max => ("all", all_max),
             _ => return Ok(()),
@@ -57,7 +57,7 @@ impl UserCallMemoryTracker {
         if bytes <= SMALL_CALL_BYTES {
             return None;
         }
-        *self.lock_user_bytes().entry(user.to_owned()).or_default() += bytes;
+        *self.lock_usage_table().entry(user.to_owned()).or_default() += bytes;
         self.total.fetch_add(bytes, Relaxed);
         Some(CallMemoryGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
     }
@@ -66,7 +66,7 @@ impl UserCallMemoryTracker {
 impl Drop for CallMemoryGuard {
     fn drop(&mut self) {
         self.calls.total.fetch_sub(self.bytes, Relaxed);
-        let mut by_user = self.calls.lock_user_bytes();
+        let mut by_user = self.calls.lock_usage_table();
         if let Some(own) = by_user.get_mut(&self.user) {
             *own -= self.bytes;
             if *own == 0 {

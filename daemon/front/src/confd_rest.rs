@@ -7,7 +7,7 @@
 use super::ApiServerSharedState;
 use super::http_response::{self, HttpResponse};
 use super::jsonrpc::{self, JsonRpcCall};
-use super::method_table::{MethodReply, error_reply};
+use super::method_table::{SerializedJsonRpcResponse, error_reply};
 use super::rpc_dispatch::RequestContext;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
@@ -117,7 +117,7 @@ fn parse_enveloped_request(value: Value, shared: &ApiServerSharedState) -> JsonR
         if shared.is_rpc_method(&name) {
             return Ok((name, params));
         }
-        if !shared.service.is_job(&name) {
+        if !shared.service.job_name_exists(&name) {
             let shown: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
             let message = format!("there is no job or method {shown:?}");
             return Err(RpcError::new(ErrorCode::UnknownJob, message)
@@ -170,7 +170,7 @@ impl ParsedRestRequest {
             ParsedRestRequest::Enveloped(JsonRpcCall { id, call }) => {
                 let id = id.unwrap_or_default();
                 let answered = match run_parsed_call(call, context).await {
-                    Ok(result) => MethodReply {
+                    Ok(result) => SerializedJsonRpcResponse {
                         json: json!({"jsonrpc": "2.0", "id": id, "result": result}).to_string(),
                         code: None,
                     },

@@ -103,7 +103,7 @@ impl ApiConnectionLimiter {
 
     /// Acquires a reserve permit, for use when the connection limit is reached. The connection must
     /// then identify as a cluster peer at once.
-    pub fn try_acquire_peer_reserve(&self) -> Option<OwnedSemaphorePermit> {
+    pub fn try_acquire_peer_only_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.peer_reserve).try_acquire_owned().ok()
     }
 
@@ -115,7 +115,7 @@ impl ApiConnectionLimiter {
     /// Waits for a handshake permit. The caller must apply a timeout. Returns `None` only if a
     /// semaphore is closed, which never happens while the API server runs.
     pub async fn acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
-        let (turns, entry) = self.register_source(address);
+        let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.acquire_owned().await.ok()?;
         let all = Arc::clone(&self.handshakes).acquire_owned().await.ok()?;
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
@@ -123,13 +123,16 @@ impl ApiConnectionLimiter {
 
     /// Acquires a handshake permit without waiting.
     pub fn try_acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
-        let (turns, entry) = self.register_source(address);
+        let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.try_acquire_owned().ok()?;
         let all = Arc::clone(&self.handshakes).try_acquire_owned().ok()?;
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
-    fn register_source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
+    fn per_ip_handshake_semaphore(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
         let source = rate_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);

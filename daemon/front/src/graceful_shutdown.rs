@@ -40,11 +40,11 @@ impl ServerShutdownSignals {
     }
 
     /// A new close token for one listener. Cancelling it closes only that listener.
-    pub fn listener_token(&self) -> CancellationToken {
+    pub fn new_listener_close_token(&self) -> CancellationToken {
         self.close.child_token()
     }
 
-    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::listener_token`]
+    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::new_listener_close_token`]
     /// is cancelled. The returned token is cancelled when the task has ended.
     pub fn spawn_stoppable_listener<F>(&self, work: F) -> CancellationToken
     where

@@ -5,7 +5,7 @@ use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::idle_timeout::{ActivityTrackingStream, ConnectionActivity};
 use super::request_router;
-use super::service_trait::{ClientCertificate, RequestSource};
+use super::service_trait::{ClientCertificate, LoginSourceAddress};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -62,12 +62,12 @@ impl HttpRemoteEndpoint {
     }
 
     /// The source under which this peer's failed logins are counted.
-    pub fn login_source(&self) -> RequestSource {
+    pub fn login_throttling_source(&self) -> LoginSourceAddress {
         match self {
             HttpRemoteEndpoint::Tcp { address, .. } => {
-                RequestSource::Address(address.ip().to_canonical())
+                LoginSourceAddress::Address(address.ip().to_canonical())
             }
-            HttpRemoteEndpoint::Unix { .. } => RequestSource::Unix,
+            HttpRemoteEndpoint::Unix { .. } => LoginSourceAddress::Unix,
         }
     }
 
@@ -87,7 +87,7 @@ pub enum HttpVersion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HttpEndpointScope {
+pub enum ServedHttpEndpoints {
     /// All endpoints.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
@@ -121,7 +121,7 @@ pub struct HttpConnection {
     pub shared: Arc<ApiServerSharedState>,
     /// The client at the other end of the connection.
     pub peer: HttpRemoteEndpoint,
-    pub role: HttpEndpointScope,
+    pub role: ServedHttpEndpoints,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.
     pub permit: OwnedSemaphorePermit,

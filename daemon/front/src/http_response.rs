@@ -150,7 +150,7 @@ pub fn text_without_newline(status: StatusCode, word: &str) -> HttpResponse {
 }
 
 /// Metrics, as OpenMetrics or in Prometheus' older text format.
-pub fn with_metrics_body(text: String, open: bool) -> HttpResponse {
+pub fn from_metrics_text(text: String, open: bool) -> HttpResponse {
     let content_type = if open { OPEN_METRICS } else { METRICS };
     with_body(StatusCode::OK, content_type, text.into_bytes())
 }

@@ -9,7 +9,7 @@ use super::http_response::{self, HttpResponse};
 use super::request_body;
 use super::request_metadata::request_facts;
 use super::request_router::{body_error_response, drain_and_respond};
-use super::service_trait::{JoinCall, MasterLocation};
+use super::service_trait::{MasterLocation, NodeJoinHttpRequest};
 use http::request::Parts;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub async fn handle_join(
     mut body: Incoming,
 ) -> HttpResponse {
     let shared = &connection.shared;
-    match shared.service.routing() {
+    match shared.service.master_location() {
         MasterLocation::Here => {}
         MasterLocation::NoMaster => {
             return drain_and_respond(&parts, body, http_response::no_master()).await;
@@ -43,10 +43,10 @@ pub async fn handle_join(
     };
     let peer = &connection.peer;
     let bytes = charged.bytes.len();
-    let call = JoinCall {
+    let call = NodeJoinHttpRequest {
         body: Zeroizing::new(std::mem::take(&mut charged.bytes)),
         facts: request_facts("join", &parts, peer, shared.service.node_id(), None, bytes),
-        source: peer.login_source(),
+        source: peer.login_throttling_source(),
         stop: shared.drain.stop_token().clone(),
     };
     let (status, value) = shared.service.handle_join_request(call).await;

@@ -7,7 +7,7 @@
 //! Used by `request_router` and `ws`, which differ in how they run a single call.
 
 use super::http_response;
-use super::method_table::{MethodReply, error_reply};
+use super::method_table::{SerializedJsonRpcResponse, error_reply};
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use std::future::Future;
@@ -139,25 +139,25 @@ impl JsonRpcRequestBody {
     pub async fn run_calls<F, R>(self, run: F) -> JsonRpcReply
     where
         F: Fn(Value, String, Params) -> R,
-        R: Future<Output = Option<MethodReply>>,
+        R: Future<Output = Option<SerializedJsonRpcResponse>>,
     {
         match self {
             JsonRpcRequestBody::Refused(error) => {
                 into_reply(Some(error_reply(&Value::Null, &error)))
             }
-            JsonRpcRequestBody::Single(member) => run_item(member, &run).await,
+            JsonRpcRequestBody::Single(member) => run_single_call(member, &run).await,
             JsonRpcRequestBody::Batch(members) => {
-                let running = members.into_iter().map(|member| run_item(member, &run));
+                let running = members.into_iter().map(|member| run_single_call(member, &run));
                 combine_replies(join_all(running).await)
             }
         }
     }
 }
 
-async fn run_item<F, R>(member: JsonRpcCall, run: &F) -> JsonRpcReply
+async fn run_single_call<F, R>(member: JsonRpcCall, run: &F) -> JsonRpcReply
 where
     F: Fn(Value, String, Params) -> R,
-    R: Future<Output = Option<MethodReply>>,
+    R: Future<Output = Option<SerializedJsonRpcResponse>>,
 {
     let is_notification = member.id.is_none();
     let id = member.id.unwrap_or_default();
@@ -169,7 +169,7 @@ where
     JsonRpcReply { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
-fn into_reply(answered: Option<MethodReply>) -> JsonRpcReply {
+fn into_reply(answered: Option<SerializedJsonRpcResponse>) -> JsonRpcReply {
     answered.map_or_else(JsonRpcReply::default, |one| JsonRpcReply {
         json: Some(one.json),
         common_error: one.code,
@@ -208,7 +208,7 @@ mod tests {
     async fn partly_executed_batch_is_not_redirected() {
         let run = |id: Value, method: String, _params: Params| async move {
             Some(match method.as_str() {
-                "done" => MethodReply { json: "done".to_owned(), code: None },
+                "done" => SerializedJsonRpcResponse { json: "done".to_owned(), code: None },
                 _ => error_reply(&id, &RpcError::new(ErrorCode::NoMaster, "not here")),
             })
         };

@@ -91,7 +91,7 @@ impl ApiServerSharedState {
     /// Whether this is the name of an RPC method.
     pub fn is_rpc_method(&self, name: &str) -> bool {
         rpc_dispatch::BUILTIN_METHODS.contains(&name)
-            || self.service.method_class(name) != RpcMethodPlacement::Unknown
+            || self.service.method_placement(name) != RpcMethodPlacement::Unknown
     }
 }
 
@@ -109,7 +109,7 @@ pub enum ApiServerStartError {
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
     /// The unix socket cannot be created.
     #[error("the unix socket cannot be served")]
-    Socket(#[source] unix_listener::SocketError),
+    Socket(#[source] unix_listener::UnixSocketBindError),
 }
 
 /// The daemon's API server. It serves requests from the time it gets its first listener until
@@ -214,7 +214,7 @@ impl ApiServer {
         listener: TcpListener,
         kind: tcp_listener::ListenerKind,
     ) -> ListenerHandle {
-        let close = self.shared.drain.listener_token();
+        let close = self.shared.drain.new_listener_close_token();
         let work =
             tcp_listener::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
         ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) }
@@ -227,7 +227,7 @@ impl ApiServer {
     /// If the socket cannot be made.
     pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, ApiServerStartError> {
         let listener = unix_listener::bind(path).map_err(ApiServerStartError::Socket)?;
-        let close = self.shared.drain.listener_token();
+        let close = self.shared.drain.new_listener_close_token();
         let shared = Arc::clone(&self.shared);
         let work = unix_listener::accept_loop(listener, path.to_owned(), shared, close.clone());
         Ok(ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) })

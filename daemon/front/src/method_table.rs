@@ -40,7 +40,7 @@ impl RpcContextAndParams {
 
 /// A serialized JSON-RPC response, with its error code if it is an error.
 #[derive(Debug)]
-pub struct MethodReply {
+pub struct SerializedJsonRpcResponse {
     /// The whole JSON-RPC response.
     pub json: String,
     /// The response's error code, or `None` if the call succeeded.
@@ -104,7 +104,7 @@ impl MethodTable {
         id: &Value,
         method: &str,
         params: Params,
-    ) -> MethodReply {
+    ) -> SerializedJsonRpcResponse {
         let Some(MethodCallback::Async(callback)) = self.calls.method(method) else {
             return error_reply(id, &unknown_method_error(method));
         };
@@ -124,7 +124,7 @@ impl MethodTable {
         id: &Value,
         method: &str,
         params: Params,
-    ) -> Option<MethodReply> {
+    ) -> Option<SerializedJsonRpcResponse> {
         let connection = ConnectionId(subscriber.connection);
         match self.subscriptions.method(method) {
             Some(MethodCallback::Subscription(callback)) => {
@@ -143,7 +143,7 @@ impl MethodTable {
                 None
             }
             Some(MethodCallback::Unsubscription(callback)) => {
-                let raw = unsubscribe_argument(params).to_string();
+                let raw = to_unsubscribe_params(params).to_string();
                 let raw = RawParams::new(Some(&raw));
                 let response =
                     callback(to_jsonrpsee_id(id), raw, connection, usize::MAX, Extensions::new());
@@ -155,9 +155,9 @@ impl MethodTable {
 }
 
 /// Builds a JSON-RPC error response without going through jsonrpsee.
-pub fn error_reply(id: &Value, error: &RpcError) -> MethodReply {
+pub fn error_reply(id: &Value, error: &RpcError) -> SerializedJsonRpcResponse {
     let json = format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{}}}"#, error.to_json());
-    MethodReply { json, code: Some(error.code) }
+    SerializedJsonRpcResponse { json, code: Some(error.code) }
 }
 
 fn build_call_extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
@@ -236,7 +236,7 @@ async fn forward_events(
     }
 }
 
-fn unsubscribe_argument(params: Params) -> Value {
+fn to_unsubscribe_params(params: Params) -> Value {
     match params {
         Params::Positional(list) => Value::Array(list),
         Params::Named(map) => Value::Array(map.get("id").cloned().into_iter().collect()),
@@ -257,7 +257,7 @@ fn is_jsonrpsee_id(id: &Value) -> bool {
     id.is_null() || id.is_string() || id.is_u64()
 }
 
-fn to_method_reply(response: MethodResponse, id: &Value) -> MethodReply {
+fn to_method_reply(response: MethodResponse, id: &Value) -> SerializedJsonRpcResponse {
     let code = response
         .as_error_code()
         .map(|number| ErrorCode::from_number(i64::from(number)).unwrap_or(ErrorCode::Internal));
@@ -267,7 +267,7 @@ fn to_method_reply(response: MethodResponse, id: &Value) -> MethodReply {
     } else {
         replace_response_id(&json, id)
     };
-    MethodReply { json, code }
+    SerializedJsonRpcResponse { json, code }
 }
 
 /// Rewrites a response's envelope with the id that the client sent.

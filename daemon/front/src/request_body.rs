@@ -30,7 +30,7 @@ pub struct BufferedBody {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum BodyError {
+pub enum RequestBodyReadError {
     /// The body exceeds its size limit.
     #[error("the body is over its limit")]
     TooLarge,
@@ -64,16 +64,16 @@ pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
 ///
 /// # Errors
 ///
-/// [`BodyError`]. Nothing is read from a body whose `Content-Length` exceeds `max`.
+/// [`RequestBodyReadError`]. Nothing is read from a body whose `Content-Length` exceeds `max`.
 pub async fn read_body(
     body: &mut Incoming,
     parts: &mut Parts,
     max: usize,
     admission: &Arc<ApiConnectionLimiter>,
-) -> Result<BufferedBody, BodyError> {
+) -> Result<BufferedBody, RequestBodyReadError> {
     let length = content_length(&parts.headers).unwrap_or(0);
     if length > max {
-        return Err(BodyError::TooLarge);
+        return Err(RequestBodyReadError::TooLarge);
     }
     // A client that sent `Expect: 100-continue` sends the body once the server starts reading it.
     // Remove the header, so that `discard_remaining_body` does not treat the body as unsent.
@@ -86,28 +86,30 @@ pub async fn read_body(
         let mut next = match expects && parts.version == Version::HTTP_2 {
             true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
                 .await
-                .map_err(|_silent| BodyError::AwaitsContinue)??,
+                .map_err(|_silent| RequestBodyReadError::AwaitsContinue)??,
             false => next_chunk(body).await?,
         };
         while let Some(chunk) = next {
             if bytes.len() + chunk.len() > max {
-                return Err(BodyError::TooLarge);
+                return Err(RequestBodyReadError::TooLarge);
             }
             if !permit.try_add(chunk.len()) {
-                return Err(BodyError::OverBudget);
+                return Err(RequestBodyReadError::OverBudget);
             }
             bytes.extend_from_slice(&chunk);
             next = next_chunk(body).await?;
         }
         Ok(())
     };
-    tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::TimedOut)??;
+    tokio::time::timeout(BODY_READ, reading)
+        .await
+        .map_err(|_late| RequestBodyReadError::TimedOut)??;
     Ok(BufferedBody { bytes, _permit: permit })
 }
 
-pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
+pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, RequestBodyReadError> {
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(BodyError::Broken)?;
+        let frame = frame.map_err(RequestBodyReadError::Broken)?;
         if let Ok(chunk) = frame.into_data() {
             return Ok(Some(chunk));
         }

@@ -33,7 +33,7 @@ pub fn request_facts(
     }
     if let (Some(scheme), Some(caller)) = (request_credentials::auth_scheme(&parts.headers), caller)
     {
-        headers.insert("authorization".to_owned(), caller.authorization_for_record(scheme));
+        headers.insert("authorization".to_owned(), caller.redacted_authorization_header(scheme));
     }
     RequestFacts {
         protocol: protocol.to_owned(),

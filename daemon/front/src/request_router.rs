@@ -10,11 +10,11 @@
 
 use super::api_v1;
 use super::bucket_endpoint;
-use super::http_connection::{HttpConnection, HttpEndpointScope};
+use super::http_connection::{HttpConnection, ServedHttpEndpoints};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
 use super::origin_check;
-use super::request_body::{self, BodyError, BufferedBody};
+use super::request_body::{self, BufferedBody, RequestBodyReadError};
 use super::request_credentials::{
     UnverifiedCredentials, basic_challenge_response, extract_credentials,
 };
@@ -68,7 +68,7 @@ impl RoutedHttpEndpoint {
             "/health/live" => RoutedHttpEndpoint::Live,
             "/health/ready" => RoutedHttpEndpoint::Ready,
             "/metrics" => RoutedHttpEndpoint::Metrics,
-            _ if status_endpoints::database_in_path(path).is_some() => {
+            _ if status_endpoints::database_name_from_path(path).is_some() => {
                 RoutedHttpEndpoint::DatabasePrimary
             }
             _ if api_v1::is_api_path(path) => {
@@ -136,13 +136,13 @@ pub(super) async fn drain_and_respond(
 
 /// The endpoint at this path, if this port serves it.
 fn find_endpoint(
-    scope: HttpEndpointScope,
+    scope: ServedHttpEndpoints,
     path: &str,
     has_console: impl Fn() -> bool,
 ) -> Option<RoutedHttpEndpoint> {
     RoutedHttpEndpoint::from_path(path).filter(|found| match found {
         RoutedHttpEndpoint::Metrics => true,
-        _ if scope == HttpEndpointScope::Metrics => false,
+        _ if scope == ServedHttpEndpoints::Metrics => false,
         RoutedHttpEndpoint::Console(_) | RoutedHttpEndpoint::ConsoleRpc => has_console(),
         _ => true,
     })
@@ -153,7 +153,8 @@ async fn route_request(
     parts: Parts,
     body: Incoming,
 ) -> HttpResponse {
-    if let Some(path) = bucket_endpoint::encoded_path(connection.role, parts.uri.path()) {
+    if let Some(path) = bucket_endpoint::strip_bucket_url_prefix(connection.role, parts.uri.path())
+    {
         return Box::pin(bucket_endpoint::handle_request(connection, &parts, path, body)).await;
     }
     let has_console = || connection.shared.service.console_cookie_name().is_some();
@@ -162,7 +163,7 @@ async fn route_request(
         return drain_and_respond(&parts, body, http_response::text(StatusCode::NOT_FOUND, line))
             .await;
     };
-    if connection.role == HttpEndpointScope::Join && found != RoutedHttpEndpoint::Join {
+    if connection.role == ServedHttpEndpoints::Join && found != RoutedHttpEndpoint::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
         return drain_and_respond(&parts, body, http_response::forbidden(line)).await;
     }
@@ -215,7 +216,7 @@ async fn route_request(
 
 async fn handle_metrics(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    if connection.role == HttpEndpointScope::Metrics {
+    if connection.role == ServedHttpEndpoints::Metrics {
         return status_endpoints::metrics_response(service, None, &parts.headers);
     }
     let UnverifiedCredentials::Login(credentials) =
@@ -239,8 +240,11 @@ pub(super) async fn authenticate(
     parts: &Parts,
     credentials: RequestCredentials,
 ) -> Result<Arc<AuthenticatedCaller>, HttpResponse> {
-    let verified =
-        connection.shared.service.login(credentials, connection.peer.login_source()).await;
+    let verified = connection
+        .shared
+        .service
+        .login(credentials, connection.peer.login_throttling_source())
+        .await;
     verified.map_err(|error| match error {
         LoginError::Wrong if connection.peer.is_unix() => {
             http_response::forbidden("this operating system user is no user of the cluster")
@@ -262,9 +266,11 @@ pub(super) fn redirect_to_master(
         return None;
     }
     let service = &connection.shared.service;
-    match service.routing() {
+    match service.master_location() {
         MasterLocation::Here => None,
-        MasterLocation::NoMaster if !service.waits_for_master() => Some(http_response::no_master()),
+        MasterLocation::NoMaster if !service.accepts_calls_without_master() => {
+            Some(http_response::no_master())
+        }
         _ if connection.peer.is_unix()
             || service.forwards_to_master()
             || parts.uri.path() == web_console::RPC =>
@@ -309,9 +315,15 @@ async fn handle_rpc(
         (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
         // The client waits for `100 Continue` and has not sent its body. Respond with 417 instead
         // of 401, because the body may be a login call, which needs no credentials in the headers.
-        (Err(BodyError::AwaitsContinue), _) => return http_response::expectation_failed(),
+        (Err(RequestBodyReadError::AwaitsContinue), _) => {
+            return http_response::expectation_failed();
+        }
         (
-            Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
+            Err(
+                RequestBodyReadError::TooLarge
+                | RequestBodyReadError::TimedOut
+                | RequestBodyReadError::Broken(_),
+            ),
             UnverifiedCredentials::None,
         ) => {
             return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;
@@ -323,7 +335,7 @@ async fn handle_rpc(
         // one. For a login call, therefore ignore a certificate that names no cluster user or node,
         // and let the call's arguments authenticate the caller.
         UnverifiedCredentials::Login(RequestCredentials::Certificate(own))
-            if message.is_login_call() && is_foreign_cert(&own) =>
+            if message.is_login_call() && lacks_cluster_identity_uri(&own) =>
         {
             None
         }
@@ -331,7 +343,7 @@ async fn handle_rpc(
         _ if message.is_login_call() => None,
         _ => return basic_challenge_response(&parts),
     };
-    let class = message.strictest_method_class(shared);
+    let class = message.strictest_placement(shared);
     let runs_locally =
         |(method, params): &(String, _)| shared.service.can_answer_locally(method, params);
     if let Some(answer) = redirect_to_master(connection, &parts, class, "https")
@@ -351,7 +363,7 @@ async fn handle_rpc(
 
 /// Whether the certificate has no `tiebeam://` URI. The cluster's own certificates name their user
 /// or node in such a URI.
-fn is_foreign_cert(certificate: &ClientCertificate) -> bool {
+fn lacks_cluster_identity_uri(certificate: &ClientCertificate) -> bool {
     !certificate.uris.iter().any(|uri| uri.starts_with("tiebeam://"))
 }
 
@@ -372,20 +384,20 @@ fn parse_rpc_body(
 pub(super) async fn body_error_response(
     parts: &Parts,
     body: Incoming,
-    error: &BodyError,
+    error: &RequestBodyReadError,
     max: usize,
 ) -> HttpResponse {
     match error {
-        BodyError::TooLarge => {
+        RequestBodyReadError::TooLarge => {
             let line = format!("a body has at most {max} bytes");
             drain_and_respond(parts, body, http_response::text(StatusCode::PAYLOAD_TOO_LARGE, line))
                 .await
         }
-        BodyError::OverBudget => {
+        RequestBodyReadError::OverBudget => {
             drain_and_respond(parts, body, http_response::unavailable("too busy")).await
         }
-        BodyError::AwaitsContinue => http_response::expectation_failed(),
-        BodyError::TimedOut | BodyError::Broken(_) => {
+        RequestBodyReadError::AwaitsContinue => http_response::expectation_failed(),
+        RequestBodyReadError::TimedOut | RequestBodyReadError::Broken(_) => {
             http_response::text(StatusCode::BAD_REQUEST, error.to_string())
         }
     }

@@ -53,9 +53,10 @@ impl AnyProtocolRpcRequest {
 
     /// Decides where the message must run: on the master if any of its calls requires the master. A
     /// message without a valid call is answered on this node.
-    pub fn strictest_method_class(&self, shared: &ApiServerSharedState) -> RpcMethodPlacement {
-        let class_of =
-            |(method, params): &(String, Params)| rpc_dispatch::call_class(shared, method, params);
+    pub fn strictest_placement(&self, shared: &ApiServerSharedState) -> RpcMethodPlacement {
+        let class_of = |(method, params): &(String, Params)| {
+            rpc_dispatch::call_placement(shared, method, params)
+        };
         let strictest = match self {
             AnyProtocolRpcRequest::Json(message) => message.valid_calls().map(class_of).max(),
             AnyProtocolRpcRequest::Xml(message) => message.as_ref().ok().map(class_of),

@@ -9,7 +9,7 @@ use super::call_memory_limit::CallMemoryGuard;
 use super::http_connection::HttpConnection;
 use super::http_response::ResponseBody;
 use super::service_trait::{
-    AuthenticatedCaller, RequestSource, RpcCallContext, RpcMethodPlacement,
+    AuthenticatedCaller, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -41,7 +41,7 @@ pub struct RequestContext {
     /// The caller; `None` only before a login.
     pub caller: Option<Arc<AuthenticatedCaller>>,
     pub facts: Arc<RequestFacts>,
-    pub source: RequestSource,
+    pub source: LoginSourceAddress,
     /// Cancelled when waiting calls must return. See [`RpcCallContext::stop`].
     pub stop: CancellationToken,
     /// The guards that count this request's large responses against the user's memory limit.
@@ -55,25 +55,28 @@ pub fn is_login_method(method: &str) -> bool {
 
 /// The class of a call, which determines the node that may run it. A multicall has the strictest
 /// class among its calls.
-pub fn call_class(
+pub fn call_placement(
     shared: &ApiServerSharedState,
     method: &str,
     params: &Params,
 ) -> RpcMethodPlacement {
     if method != MULTICALL {
-        return method_class(shared, method);
+        return method_placement(shared, method);
     }
     let strictest = extract_multicall_calls(params).ok().and_then(|calls| {
-        calls.iter().map(|call| method_class(shared, call["methodName"].as_str()?).into()).max()?
+        calls
+            .iter()
+            .map(|call| method_placement(shared, call["methodName"].as_str()?).into())
+            .max()?
     });
     strictest.unwrap_or(RpcMethodPlacement::Here)
 }
 
-fn method_class(shared: &ApiServerSharedState, method: &str) -> RpcMethodPlacement {
+fn method_placement(shared: &ApiServerSharedState, method: &str) -> RpcMethodPlacement {
     if BUILTIN_METHODS.contains(&method) {
         RpcMethodPlacement::Here
     } else {
-        shared.service.method_class(method)
+        shared.service.method_placement(method)
     }
 }
 
@@ -112,7 +115,7 @@ impl RequestContext {
         facts: Arc<RequestFacts>,
     ) -> RequestContext {
         let shared = Arc::clone(&connection.shared);
-        let source = connection.peer.login_source();
+        let source = connection.peer.login_throttling_source();
         let stop = shared.drain.stop_token().clone();
         RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
@@ -134,7 +137,7 @@ impl RequestContext {
         if let Some(answer) = self.call_builtin(method, &params) {
             return answer;
         }
-        if self.shared.service.method_class(method) == RpcMethodPlacement::Unknown {
+        if self.shared.service.method_placement(method) == RpcMethodPlacement::Unknown {
             return Err(unknown_method_error(method));
         }
         let call = RpcCallContext {

@@ -85,7 +85,7 @@ impl AuthenticatedCaller {
     }
 
     /// The text that a record shows in place of the header `Authorization`.
-    pub fn authorization_for_record(&self, scheme: &str) -> String {
+    pub fn redacted_authorization_header(&self, scheme: &str) -> String {
         match &self.via {
             AuthMethod::ApiToken { name, .. } => format!("{scheme} {} (token {name})", self.user),
             _ => format!("{scheme} {}", self.user),
@@ -139,7 +139,7 @@ pub enum RequestCredentials {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RequestSource {
+pub enum LoginSourceAddress {
     /// A TCP peer; failures are counted per address.
     Address(IpAddr),
     /// The unix socket of this node.
@@ -203,7 +203,7 @@ pub struct RpcCallContext {
     pub caller: Option<Arc<AuthenticatedCaller>>,
     /// The request's details for the job's history record. The service fills in `request_id`.
     pub facts: Arc<RequestFacts>,
-    pub source: RequestSource,
+    pub source: LoginSourceAddress,
     /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
     /// call then returns immediately.
     pub stop: CancellationToken,
@@ -217,11 +217,11 @@ impl RpcCallContext {
 }
 
 /// A node's request to join (`/join`). The type has no `Debug`, because it holds a token.
-pub struct JoinCall {
+pub struct NodeJoinHttpRequest {
     /// The raw request body.
     pub body: Zeroizing<Vec<u8>>,
     pub facts: RequestFacts,
-    pub source: RequestSource,
+    pub source: LoginSourceAddress,
     /// Cancelled when this node begins a graceful shutdown.
     pub stop: CancellationToken,
 }
@@ -252,7 +252,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
-    fn routing(&self) -> MasterLocation;
+    fn master_location(&self) -> MasterLocation;
     /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to
     /// the master (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if
     /// this returns false.
@@ -261,7 +261,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     }
     /// Whether the service accepts calls for forwarding even while there is no master. Such a call
     /// waits briefly for a master to be elected.
-    fn waits_for_master(&self) -> bool {
+    fn accepts_calls_without_master(&self) -> bool {
         false
     }
     /// Whether this node handles the call locally because there is currently no master.
@@ -275,7 +275,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
     fn method_names(&self) -> Vec<&'static str>;
     /// The class of a method, which decides where it runs.
-    fn method_class(&self, method: &str) -> RpcMethodPlacement;
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement;
     /// The text of `system.methodHelp`; `None` if there is no such method.
     fn method_help(&self, method: &str) -> Option<String>;
     /// The method's signatures, for `system.methodSignature`. Each signature lists XML-RPC type
@@ -284,13 +284,13 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// The OpenRPC document of `rpc.discover`.
     fn openrpc_document(&self) -> Value;
     /// Whether a job of this name exists. `/rest` accepts job names as JSON-RPC methods.
-    fn is_job(&self, name: &str) -> bool;
+    fn job_name_exists(&self, name: &str) -> bool;
 
     /// Verifies credentials. The implementation throttles failures and caches successes.
     fn login(
         &self,
         credentials: RequestCredentials,
-        source: RequestSource,
+        source: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>>;
     /// Whether a login is still valid. Checked for each call on `/ws`.
     fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity;
@@ -324,7 +324,10 @@ pub trait DaemonApiService: Send + Sync + 'static {
 
     /// Handles a node's join request, and returns the HTTP status and JSON body. Called on the
     /// master only.
-    fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
+    fn handle_join_request(
+        &self,
+        call: NodeJoinHttpRequest,
+    ) -> BoxFuture<'static, (StatusCode, Value)> {
         drop(call);
         Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
     }
@@ -375,7 +378,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
         &self,
         _: WebConsoleLoginCredential,
         _key: Zeroizing<String>,
-        _: RequestSource,
+        _: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }

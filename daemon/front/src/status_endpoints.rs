@@ -30,20 +30,22 @@ pub fn master_address_response(
 
 /// `/is_master`: `true` only if a quorum confirms that this node is the master.
 pub async fn is_master_response(service: &dyn DaemonApiService) -> HttpResponse {
-    role_check_response(service.confirm_master().await)
+    true_or_false_response(service.confirm_master().await)
 }
 
 /// The database's name in a path of the form `/db/NAME/primary`.
-pub fn database_in_path(path: &str) -> Option<&str> {
+pub fn database_name_from_path(path: &str) -> Option<&str> {
     path.strip_prefix("/db/")?.strip_suffix("/primary").filter(|name| !name.contains('/'))
 }
 
 /// `/db/NAME/primary`. An unknown name is `false` too, because the caller has not logged in.
 pub fn database_primary_response(service: &dyn DaemonApiService, path: &str) -> HttpResponse {
-    role_check_response(database_in_path(path).is_some_and(|db| service.is_database_primary(db)))
+    true_or_false_response(
+        database_name_from_path(path).is_some_and(|db| service.is_database_primary(db)),
+    )
 }
 
-fn role_check_response(has_role: bool) -> HttpResponse {
+fn true_or_false_response(has_role: bool) -> HttpResponse {
     if has_role {
         http_response::text_without_newline(StatusCode::OK, "true")
     } else {
@@ -70,8 +72,8 @@ pub fn metrics_response(
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let text = service.metrics_text();
     match accept.contains("application/openmetrics-text") {
-        true => http_response::with_metrics_body(text, true),
-        false => http_response::with_metrics_body(to_prometheus_text(&text), false),
+        true => http_response::from_metrics_text(text, true),
+        false => http_response::from_metrics_text(to_prometheus_text(&text), false),
     }
 }
 

@@ -6,7 +6,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpEndpointScope, HttpRemoteEndpoint, HttpVersion, serve_connection,
+    HttpConnection, HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints, serve_connection,
 };
 use super::tls_config::ClientListenerTlsConfig;
 use super::tls_handshake::{
@@ -79,7 +79,7 @@ fn try_acquire_connection_permit(
         return Some(ConnectionPermit::Client(permit));
     }
     let takes_peers = matches!(kind, ListenerKind::Tls(_)) && shared.peers.get().is_some();
-    let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_reserve()).flatten();
+    let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_only_slot()).flatten();
     peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
 }
 
@@ -100,15 +100,16 @@ fn admit_tcp_connection(
     drain.spawn_connection(async move {
         match (kind, slot) {
             (ListenerKind::Tls(tls), slot) => {
-                serve_tls(stream, address, (&tls, HttpEndpointScope::Rpc), shared, slot).await;
+                serve_tls(stream, address, (&tls, ServedHttpEndpoints::Rpc), shared, slot).await;
             }
             (ListenerKind::BucketFs(tls), slot) => {
-                serve_tls(stream, address, (&tls, HttpEndpointScope::BucketFs), shared, slot).await;
+                serve_tls(stream, address, (&tls, ServedHttpEndpoints::BucketFs), shared, slot)
+                    .await;
             }
             (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
                 let peer = HttpRemoteEndpoint::Tcp { address, tls: None, certificate: None };
                 let connection =
-                    HttpConnection { shared, peer, role: HttpEndpointScope::Metrics, permit };
+                    HttpConnection { shared, peer, role: ServedHttpEndpoints::Metrics, permit };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
             (ListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
@@ -135,7 +136,7 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpEndpointScope),
+    (tls, scope): (&ClientListenerTlsConfig, ServedHttpEndpoints),
     shared: Arc<ApiServerSharedState>,
     slot: ConnectionPermit,
 ) {

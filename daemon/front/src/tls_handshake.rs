@@ -5,7 +5,7 @@
 //! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
 
 use super::ApiServerSharedState;
-use super::http_connection::{HttpEndpointScope, HttpRemoteEndpoint, HttpVersion};
+use super::http_connection::{HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints};
 use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
@@ -68,7 +68,7 @@ pub struct TlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: HttpVersion,
-    pub role: HttpEndpointScope,
+    pub role: ServedHttpEndpoints,
     /// The client at the other end of the connection.
     pub peer: HttpRemoteEndpoint,
 }
@@ -99,7 +99,7 @@ pub trait PeerAcceptor: Send + Sync + 'static {
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpEndpointScope),
+    (tls, scope): (&ClientListenerTlsConfig, ServedHttpEndpoints),
     shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
 ) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
@@ -120,7 +120,7 @@ pub async fn accept_tls_connection(
         // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
         // The resulting `no_application_protocol` alert tells the peer that this port accepts no
         // peers.
-        match shared.peers.get().filter(|_| scope == HttpEndpointScope::Rpc) {
+        match shared.peers.get().filter(|_| scope == ServedHttpEndpoints::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
                 return Ok(TlsHandshakeOutcome::Peer);
@@ -147,9 +147,9 @@ async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &ClientListenerTlsConfig,
-    scope: HttpEndpointScope,
+    scope: ServedHttpEndpoints,
 ) -> Result<TlsConnection, ApiTlsHandshakeError> {
-    let joins = scope == HttpEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
+    let joins = scope == ServedHttpEndpoints::Rpc && offers_alpn(&hello, ALPN_JOIN);
     let stream =
         hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
@@ -160,7 +160,7 @@ async fn complete_handshake(
     // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
-            HttpEndpointScope::Join
+            ServedHttpEndpoints::Join
         }
         _ => scope,
     };

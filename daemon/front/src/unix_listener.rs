@@ -5,7 +5,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpEndpointScope, HttpRemoteEndpoint, HttpVersion, serve_connection,
+    HttpConnection, HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints, serve_connection,
 };
 use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
@@ -23,7 +23,7 @@ const GROUP: &str = "tiebeam";
 const MODE: u32 = 0o660;
 
 #[derive(Debug, thiserror::Error)]
-pub enum SocketError {
+pub enum UnixSocketBindError {
     /// The path exists and is not a socket.
     #[error("{0} exists and is no socket")]
     NotASocket(PathBuf),
@@ -45,12 +45,13 @@ pub enum SocketError {
 ///
 /// # Errors
 ///
-/// [`SocketError`] with the path.
-pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
+/// [`UnixSocketBindError`] with the path.
+pub fn bind(path: &Path) -> Result<UnixListener, UnixSocketBindError> {
     remove_stale_socket(path)?;
-    let listener = UnixListener::bind(path).map_err(|e| SocketError::Bind(path.into(), e))?;
+    let listener =
+        UnixListener::bind(path).map_err(|e| UnixSocketBindError::Bind(path.into(), e))?;
     std::fs::set_permissions(path, Permissions::from_mode(MODE))
-        .map_err(|e| SocketError::Mode(path.into(), e))?;
+        .map_err(|e| UnixSocketBindError::Mode(path.into(), e))?;
     if let Ok(Some(group)) = Group::from_name(GROUP)
         && let Err(error) = chown(path, None, Some(group.gid))
     {
@@ -60,17 +61,17 @@ pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
     Ok(listener)
 }
 
-fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
+fn remove_stale_socket(path: &Path) -> Result<(), UnixSocketBindError> {
     let Ok(found) = std::fs::symlink_metadata(path) else {
         return Ok(());
     };
     if !found.file_type().is_socket() {
-        return Err(SocketError::NotASocket(path.into()));
+        return Err(UnixSocketBindError::NotASocket(path.into()));
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(SocketError::InUse(path.into()));
+        return Err(UnixSocketBindError::InUse(path.into()));
     }
-    std::fs::remove_file(path).map_err(|e| SocketError::Remove(path.into(), e))
+    std::fs::remove_file(path).map_err(|e| UnixSocketBindError::Remove(path.into(), e))
 }
 
 /// Accepts connections until `close` is cancelled, then removes the socket file.
@@ -115,7 +116,7 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
         }
     };
     let connection =
-        HttpConnection { shared: Arc::clone(shared), peer, role: HttpEndpointScope::Rpc, permit };
+        HttpConnection { shared: Arc::clone(shared), peer, role: ServedHttpEndpoints::Rpc, permit };
     shared.drain.spawn_connection(serve_connection(
         stream,
         HttpVersion::Http1,

@@ -9,7 +9,9 @@ use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::jsonrpc;
-use super::method_table::{MethodReply, WebSocketSubscriber, error_reply, login_ended_error};
+use super::method_table::{
+    SerializedJsonRpcResponse, WebSocketSubscriber, error_reply, login_ended_error,
+};
 use super::request_credentials::{
     UnverifiedCredentials, basic_challenge_response, extract_credentials,
 };
@@ -234,7 +236,7 @@ impl WebSocketSession {
             shared: Arc::clone(&self.connection.shared),
             caller: Some(Arc::clone(&self.caller)),
             facts: Arc::new(facts),
-            source: self.connection.peer.login_source(),
+            source: self.connection.peer.login_throttling_source(),
             stop: self.stop.clone(),
             response_charges: Arc::default(),
         });
@@ -254,7 +256,7 @@ impl WebSocketSession {
         id: &Value,
         method: &str,
         params: Params,
-    ) -> Option<MethodReply> {
+    ) -> Option<SerializedJsonRpcResponse> {
         if let Err(error) = self.check_login_and_routing(method, &params) {
             return Some(error_reply(id, &error));
         }
@@ -275,13 +277,13 @@ impl WebSocketSession {
         if service.login_status(&self.caller) != WebSocketLoginValidity::Valid {
             return Err(login_ended_error());
         }
-        if rpc_dispatch::call_class(shared, method, params) != RpcMethodPlacement::Master
+        if rpc_dispatch::call_placement(shared, method, params) != RpcMethodPlacement::Master
             || self.connection.peer.is_unix()
             || service.forwards_to_master()
         {
             return Ok(());
         }
-        match service.routing() {
+        match service.master_location() {
             MasterLocation::Here => Ok(()),
             MasterLocation::NoMaster => {
                 Err(RpcError::new(ErrorCode::NoMaster, "there is no master now"))

@@ -18,7 +18,8 @@ use std::{
     path::PathBuf,
 };
 pub use tiebeam_executor::command_result::{
-    CommandFenceResult, CommandOutcomeKind, CommandResultAndOutput, CommandState, JournalEndLine,
+    CommandExitDetails, CommandFenceResult, CommandOutcomeKind, CommandResultAndOutput,
+    CommandState,
 };
 use zeroize::Zeroizing;
 

@@ -8,7 +8,7 @@ use super::{
     CommandOutcomeKind, CommandResultAndOutput, CommandRunnerError, CommandState,
     LocalCommandRunnerInner,
     command_journal::{CommandDir, JournalLine, JournalSummary, LockedCommandJournal},
-    command_spec::JournalEndLine,
+    command_spec::CommandExitDetails,
     output_capture::read_excerpt,
     process_tree::ProcessTree,
     procfs::ProcessIdentity,
@@ -28,12 +28,12 @@ pub(super) fn resolve_command_state(
     dir: &CommandDir,
 ) -> Result<CommandState, CommandRunnerError> {
     let summary = dir.read_summary()?;
-    if let Some(state) = recorded_state(inner, dir, &summary)? {
+    if let Some(state) = state_from_journal(inner, dir, &summary)? {
         return Ok(state);
     }
     // The shim is gone, so its last writes are visible. Read the journal again under the lock.
     let mut journal = LockedCommandJournal::lock(dir)?;
-    if let Some(state) = recorded_state(inner, dir, &journal.summary)? {
+    if let Some(state) = state_from_journal(inner, dir, &journal.summary)? {
         return Ok(state);
     }
     let evidence = kill_leftover_processes(&journal.summary);
@@ -42,7 +42,7 @@ pub(super) fn resolve_command_state(
 }
 
 /// The command's state; `None` if its shim vanished and the journal does not say so yet.
-fn recorded_state(
+fn state_from_journal(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     summary: &JournalSummary,
@@ -129,7 +129,7 @@ fn build_command_result(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     summary: &JournalSummary,
-    end: &JournalEndLine,
+    end: &CommandExitDetails,
 ) -> Result<CommandResultAndOutput, CommandRunnerError> {
     remove_stale_cgroup(summary);
     let excerpt_of = |path: &Path| {
@@ -180,13 +180,13 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
 fn move_output_to_blobs(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
-    end: &JournalEndLine,
+    end: &CommandExitDetails,
 ) -> Result<(PathBuf, bool), CommandRunnerError> {
     let own = dir.output_path();
     let Some(digest) = &end.output_sha256 else { return Ok((own, false)) };
     let blob = inner.blobs.folder().join(digest);
     let needs_move = own.exists();
-    let is_blob = match inner.blobs.import_output(digest, &dir.job_id(), &own) {
+    let is_blob = match inner.blobs.move_in_command_output(digest, &dir.job_id(), &own) {
         Ok(there) => there,
         // A failure to move the output to the blob store must not hide the command's result, so
         // leave the output in the command's directory.
@@ -222,7 +222,7 @@ mod tests {
             dir.create().unwrap();
             fs::write(dir.output_path(), kept).unwrap();
             let digest = tiebeam_proto::canonical::hex(&Sha256::digest(kept));
-            let end = JournalEndLine {
+            let end = CommandExitDetails {
                 result: CommandOutcomeKind::Ok,
                 status: Some(0),
                 signal: None,

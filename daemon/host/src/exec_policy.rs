@@ -100,7 +100,7 @@ impl NodeCommandPolicy {
     ///
     /// # Errors
     /// If the policy forbids the program, or the program does not exist.
-    pub fn authorize_check_program(
+    pub fn authorize_health_check_program(
         &self,
         argv: &[String],
     ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {

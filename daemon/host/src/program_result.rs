@@ -18,7 +18,7 @@ fn redact_text(redactor: &mut Redactor, text: &str) -> String {
 }
 
 /// An error or warning is shown in a terminal, so it becomes one line of limited length.
-fn clean_message(redactor: &mut Redactor, text: &str) -> String {
+fn sanitize_message(redactor: &mut Redactor, text: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     redact_text(redactor, text).chars().map(printable).take(MESSAGE_CHARS_MAX).collect()
 }
@@ -62,12 +62,14 @@ fn redact_value(redactor: &mut Redactor, value: Value) -> Value {
 }
 
 /// Whether every client can take the value. XML-RPC has no integer above `i64::MAX`.
-fn is_portable(value: &Value, depth: usize) -> bool {
+fn fits_client_limits(value: &Value, depth: usize) -> bool {
     match value {
         Value::Number(number) => number.is_i64() || number.is_f64(),
-        Value::Array(items) => depth > 0 && items.iter().all(|item| is_portable(item, depth - 1)),
+        Value::Array(items) => {
+            depth > 0 && items.iter().all(|item| fits_client_limits(item, depth - 1))
+        }
         Value::Object(members) => {
-            depth > 0 && members.values().all(|member| is_portable(member, depth - 1))
+            depth > 0 && members.values().all(|member| fits_client_limits(member, depth - 1))
         }
         _ => true,
     }
@@ -95,7 +97,7 @@ pub(crate) fn parse_result(
         let key = tiebeam_proto::error::shown(&redact_text(redactor, key));
         return Err(format!("its result has the key {key:?}; there are {}", KEYS.join(", ")));
     }
-    if !is_portable(&value, NESTING_MAX) {
+    if !fits_client_limits(&value, NESTING_MAX) {
         return Err(
             "its result is nested deeper than 32 levels, or has too large an integer".into()
         );
@@ -108,9 +110,9 @@ pub(crate) fn parse_result(
     }
     result.output = result.output.map(|output| redact_value(redactor, output));
     let error = result.error.filter(|error| !error.is_empty());
-    result.error = error.map(|error| clean_message(redactor, &error));
+    result.error = error.map(|error| sanitize_message(redactor, &error));
     result.warnings.truncate(WARNINGS_MAX);
-    result.warnings.iter_mut().for_each(|warning| *warning = clean_message(redactor, warning));
+    result.warnings.iter_mut().for_each(|warning| *warning = sanitize_message(redactor, warning));
     if let Some(merge) = &result.merge {
         result.secret_paths = find_secret_paths(redactor, merge)?;
     }

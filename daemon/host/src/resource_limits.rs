@@ -25,7 +25,7 @@ fn memory_kib(pid: i32, (file, names): MemorySource) -> Option<u64> {
 }
 
 /// Describes the limit that these processes exceed.
-pub(crate) fn exceeded_limit(sandbox: &Sandbox, pids: &[i32]) -> Option<String> {
+pub(crate) fn describe_exceeded_limit(sandbox: &Sandbox, pids: &[i32]) -> Option<String> {
     let Sandbox { processes, memory_mib, .. } = sandbox;
     if pids.len() as u64 > *processes {
         return Some(format!("it had {} processes, and `processes` is {processes}", pids.len()));

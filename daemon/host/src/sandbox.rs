@@ -34,7 +34,7 @@ pub fn is_landlock_available() -> bool {
 }
 
 /// Skips a path that cannot be opened, because the program could not open it either.
-fn allow(
+fn add_path_rule(
     rules: &mut RulesetCreated,
     path: &Path,
     rights: BitFlags<AccessFs>,
@@ -57,7 +57,7 @@ impl Sandbox {
         self.run_folder.join("result.json")
     }
 
-    fn allow_reading_below(
+    fn allow_reading_except_hidden(
         &self,
         rules: &mut RulesetCreated,
         folder: &Path,
@@ -70,8 +70,8 @@ impl Sandbox {
                 continue;
             }
             match self.hidden.iter().any(|hidden| hidden.starts_with(&path)) {
-                true => self.allow_reading_below(rules, &path)?,
-                false => allow(rules, &path, AccessFs::from_read(RIGHTS_OF))?,
+                true => self.allow_reading_except_hidden(rules, &path)?,
+                false => add_path_rule(rules, &path, AccessFs::from_read(RIGHTS_OF))?,
             }
         }
         Ok(())
@@ -87,10 +87,10 @@ impl Sandbox {
         }
         let mut rules = ruleset.create()?;
         // Interpreters list the folders on their way, and a name is no secret.
-        allow(&mut rules, Path::new("/"), AccessFs::ReadDir.into())?;
-        self.allow_reading_below(&mut rules, Path::new("/"))?;
+        add_path_rule(&mut rules, Path::new("/"), AccessFs::ReadDir.into())?;
+        self.allow_reading_except_hidden(&mut rules, Path::new("/"))?;
         let own = [self.home(), self.temporary_folder(), self.result_file(), "/dev/null".into()];
-        own.iter().chain(&self.writes).try_for_each(|path| allow(&mut rules, path, all))?;
+        own.iter().chain(&self.writes).try_for_each(|path| add_path_rule(&mut rules, path, all))?;
         Ok(rules)
     }
 }

@@ -9,13 +9,13 @@
 use super::CommandRunnerError;
 use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{
-    CommandOutcomeKind, CommandSupervisorRequest, JournalEndLine, LaunchSpec, read_shim_frame,
+    CommandExitDetails, CommandOutcomeKind, CommandSupervisorRequest, LaunchSpec, read_shim_frame,
     write_shim_frame,
 };
 use super::output_capture::{OutputCapture, Redactor};
+use super::plugin_run_monitor::PluginRunMonitor;
 use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
 use super::procfs::ProcessIdentity;
-use super::sandbox_watch::SandboxWatch;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
 use nix::sys::{
     prctl,
@@ -191,7 +191,7 @@ struct CommandSupervisor<'a> {
     kill_at: Option<Instant>,
     exit: Option<(ChildExit, Instant)>,
     leave_running: bool,
-    sandbox: Option<SandboxWatch>,
+    sandbox: Option<PluginRunMonitor>,
 }
 
 impl<'a> CommandSupervisor<'a> {
@@ -245,7 +245,7 @@ impl<'a> CommandSupervisor<'a> {
         let output = dir.output_path();
         let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
-        let sandbox = SandboxWatch::begin(&request.launch, &request.secrets)?;
+        let sandbox = PluginRunMonitor::begin(&request.launch, &request.secrets)?;
         let redactor = Redactor::new(request.secrets, secret_input);
         let capture = OutputCapture::create(&output, end, request.output_bytes_max, redactor)?;
         let started = Instant::now();
@@ -420,7 +420,7 @@ impl<'a> CommandSupervisor<'a> {
         if self.stop == Some(CommandStopCause::External) {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
-        remarks.extend(self.sandbox.as_ref().and_then(SandboxWatch::warning));
+        remarks.extend(self.sandbox.as_ref().and_then(PluginRunMonitor::missing_landlock_warning));
         let failure = self.sandbox.and_then(|sandbox| sandbox.finish(self.dir).err());
         let is_sound = launched && failure.is_none();
         remarks.splice(..0, failure);
@@ -431,7 +431,7 @@ impl<'a> CommandSupervisor<'a> {
             (None | Some(CommandStopCause::External), _) => CommandOutcomeKind::Failed,
         };
         let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);
-        let end = JournalEndLine {
+        let end = CommandExitDetails {
             result,
             status: status.filter(|_| launched),
             signal,
@@ -538,7 +538,7 @@ fn record_not_started(
     why: String,
 ) {
     let at_us = wall_clock_us();
-    let end = JournalEndLine {
+    let end = CommandExitDetails {
         result,
         status: None,
         signal: None,
@@ -555,7 +555,7 @@ fn record_not_started(
 }
 
 /// Appends the result to the journal, retrying for up to an hour.
-fn append_result_with_retry(dir: &CommandDir, end: JournalEndLine) {
+fn append_result_with_retry(dir: &CommandDir, end: CommandExitDetails) {
     let begun = Instant::now();
     let append = || -> Result<(), CommandRunnerError> {
         LockedCommandJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))

@@ -65,8 +65,8 @@ pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<()
 }
 
 /// Refuses a caller's value that contains the key reserved for encrypted secrets.
-pub(crate) fn refuse_reserved_key(value: &Value) -> Result<(), JobError> {
-    if config_transaction::contains_sealed_key(value) {
+pub(crate) fn refuse_sealed_secret_key(value: &Value) -> Result<(), JobError> {
+    if config_transaction::contains_secret_marker(value) {
         return Err(JobError::failed(format!("the value uses the reserved name `{SEALED}`")));
     }
     Ok(())
@@ -127,7 +127,9 @@ pub(crate) fn write_value_sealing_secrets(
                 run.last_change_revision(&at);
                 run.set_config(&at, leaf)?;
             }
-            None if crate::path_permits::may_reveal(run, &at) => run.set_secret(&at, &given)?,
+            None if crate::path_permits::may_reveal_secret(run, &at) => {
+                run.set_secret(&at, &given)?
+            }
             // Without a new revision, the caller would learn that a guess is right.
             None => run.replace_secret(&at, &given)?,
         }
@@ -210,7 +212,7 @@ pub(crate) fn secret_paths(
 ) -> Vec<ConfigPath> {
     let mut paths = Vec::new();
     for (covered, schema) in config_validation::overlapping_schemas(config, path) {
-        let rebased = rebase_value(&covered, path, value);
+        let rebased = reroot_value(&covered, path, value);
         config_validation::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
     }
     outermost_paths(paths)
@@ -225,7 +227,7 @@ pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
 
 /// Re-roots `value` from `path` to `covered`, by wrapping it in the maps between them or by
 /// descending into it.
-fn rebase_value(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
+fn reroot_value(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);
     }

@@ -1,6 +1,6 @@
 //! Remote volumes as stores of backups, for the groups `storage` and `database`.
 
-use crate::data_volumes::{VolumeRequester, is_online};
+use crate::data_volumes::{VolumeOperationClient, is_online};
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_databases::backup_catalog::BackupListing;
 use tiebeam_databases::backup_requests::BackupStoreOperation;
 use tiebeam_databases::database_config;
-use tiebeam_databases::node_requests::VolumeOperation;
+use tiebeam_databases::volume_node_requests::VolumeOperation;
 use tiebeam_devices::firmware::image_store_protocol::DirectoryOrS3Volume;
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::RpcError;
@@ -41,7 +41,10 @@ pub(crate) fn can_hold_backups(volume: &DirectoryOrS3Volume) -> bool {
     !volume.url.starts_with("http://")
 }
 
-pub(crate) fn store_operation(volume: &str, operation: BackupStoreOperation) -> VolumeOperation {
+pub(crate) fn remote_volume_operation(
+    volume: &str,
+    operation: BackupStoreOperation,
+) -> VolumeOperation {
     VolumeOperation::Store { remote_volume: volume.to_owned(), operation }
 }
 
@@ -53,17 +56,17 @@ pub(crate) fn node_with_pgbackrest(run: &Run) -> u32 {
 }
 
 /// Sends requests that need no data volume.
-pub(crate) fn store_requester(run: &Run) -> VolumeRequester<'_> {
-    VolumeRequester { run, disk: "", volume: "" }
+pub(crate) fn backup_store_client(run: &Run) -> VolumeOperationClient<'_> {
+    VolumeOperationClient { run, disk: "", volume: "" }
 }
 
 /// Lists a store from one node. The inner error is the store's, and the outer one the node's.
-pub(crate) async fn list_store(
+pub(crate) async fn list_stored_backups(
     run: &Run,
     node: u32,
     volume: &str,
     with_wal_of: Option<&str>,
 ) -> Result<Result<BackupListing, String>, JobError> {
     let list = BackupStoreOperation::List { with_wal_of: with_wal_of.map(str::to_owned) };
-    store_requester(run).query(node, store_operation(volume, list)).await
+    backup_store_client(run).query(node, remote_volume_operation(volume, list)).await
 }

@@ -4,7 +4,7 @@ use crate::error::JobError;
 use crate::job_definition::Job;
 use crate::plugin_declarations;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
-use tiebeam_core::raft_proposal::RequiredRights;
+use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_core::{State, bucket_files, feature_level};
 
 /// Every public job, sorted by name.
@@ -34,32 +34,32 @@ pub static JOBS: &[&Job] = &[
     &crate::configuration::config_wait::JOB,
     &crate::devices::credential_remove::JOB,
     &crate::devices::credential_set::JOB,
-    &crate::database::node_lists::ADD_RESERVES,
-    &crate::database::running_backup::ABORT,
+    &crate::database::node_change_jobs::ADD_RESERVES,
+    &crate::database::backup_progress_and_abort::ABORT,
     &crate::database::backup_schedules::ADD,
-    &crate::database::backup_maintenance::CHANGE_EXPIRATION,
+    &crate::database::backup_delete_and_expiry::CHANGE_EXPIRATION,
     &crate::database::db_backup_list::JOB,
     &crate::database::backup_schedules::CHANGE,
-    &crate::database::running_backup::PROGRESS,
+    &crate::database::backup_progress_and_abort::PROGRESS,
     &crate::database::backup_schedules::REMOVE,
     &crate::database::db_backup_start::JOB,
-    &crate::database::backup_maintenance::DELETE,
+    &crate::database::backup_delete_and_expiry::DELETE,
     &crate::database::db_configure::JOB,
     &crate::database::db_create::JOB,
     &crate::database::db_delete::JOB,
-    &crate::database::node_lists::ENLARGE,
+    &crate::database::node_change_jobs::ENLARGE,
     &crate::database::db_failover::JOB,
     &crate::database::db_info::JOB,
     &crate::database::db_list::JOB,
-    &crate::database::node_lists::REMOVE_RESERVES,
+    &crate::database::node_change_jobs::REMOVE_RESERVES,
     &crate::database::db_reset::JOB,
     &crate::database::db_restart::JOB,
     &crate::database::db_restore::JOB,
-    &crate::database::node_lists::RESUME,
+    &crate::database::node_change_jobs::RESUME,
     &crate::database::db_start::JOB,
     &crate::database::db_state::JOB,
     &crate::database::db_stop::JOB,
-    &crate::database::node_lists::SUSPEND,
+    &crate::database::node_change_jobs::SUSPEND,
     &crate::database::db_switchover::JOB,
     &crate::nodes::debug_collect::JOB,
     &crate::devices::device_define::JOB,
@@ -82,8 +82,8 @@ pub static JOBS: &[&Job] = &[
     &crate::feeds::feed_set::JOB,
     &crate::feeds::feed_test::JOB,
     &crate::files::file_delete::JOB,
-    &crate::files::file_lookup::GET,
-    &crate::files::file_lookup::LIST,
+    &crate::files::file_get_and_list::GET,
+    &crate::files::file_get_and_list::LIST,
     &crate::files::file_put::JOB,
     &crate::firmware::firmware_flash::JOB,
     &crate::firmware::firmware_full_update::JOB,
@@ -127,8 +127,8 @@ pub static JOBS: &[&Job] = &[
     &crate::devices::permit_list::JOB,
     &crate::devices::permit_revoke::JOB,
     &crate::plugins::plugin_add::JOB,
-    &crate::plugins::plugin_lookup::INFO,
-    &crate::plugins::plugin_lookup::LIST,
+    &crate::plugins::plugin_list_and_info::INFO,
+    &crate::plugins::plugin_list_and_info::LIST,
     &crate::plugins::plugin_remove::JOB,
     &crate::storage::remote_volume::ADD,
     &crate::storage::remote_volume::INFO,
@@ -196,7 +196,8 @@ pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
 pub fn available_jobs(state: &State) -> Vec<&'static Job> {
     let built_in = JOBS.iter().filter(|job| job.declaration.since_level <= state.feature_level);
     let plugins = tiebeam_core::plugins::plugin_names(&state.config).into_iter();
-    let of_plugins = plugins.flat_map(|name| plugin_declarations::jobs_of(&state.config, &name));
+    let of_plugins =
+        plugins.flat_map(|name| plugin_declarations::jobs_of_plugin(&state.config, &name));
     let mut jobs = Vec::from_iter(built_in.copied().chain(of_plugins));
     jobs.sort_by_key(|job| job.declaration.name);
     jobs
@@ -213,7 +214,10 @@ pub fn find_available_job(state: &State, name: &str) -> Option<&'static Job> {
 ///
 /// # Errors
 /// The definition for which the job was admitted is gone.
-pub fn find_live_job(state: &State, live: &tiebeam_core::Job) -> Result<&'static Job, JobError> {
+pub fn definition_for_scheduled_job(
+    state: &State,
+    live: &tiebeam_core::Job,
+) -> Result<&'static Job, JobError> {
     let name = &live.record.name;
     let Some(admitted) = live.controls.as_ref().and_then(|controls| controls.plugin.as_ref())
     else {
@@ -225,7 +229,8 @@ pub fn find_live_job(state: &State, live: &tiebeam_core::Job) -> Result<&'static
         |job: &&Job| job.declaration.plugin.is_some_and(|own| own.plugin == *admitted);
     // A stale plan moves the job to a newer revision after its program has run.
     let has_run = !live.commands.is_empty();
-    let rebased = || plugin_declarations::find_job_of_version(admitted, name).filter(|_| has_run);
+    let rebased =
+        || plugin_declarations::find_job_by_plugin_version(admitted, name).filter(|_| has_run);
     found.filter(is_admitted).or_else(rebased).ok_or_else(|| {
         let plugin = &admitted.name;
         JobError::Conflict(format!("the plug-in {plugin} has changed since the call; call again"))
@@ -233,7 +238,7 @@ pub fn find_live_job(state: &State, live: &tiebeam_core::Job) -> Result<&'static
 }
 
 /// The access rights that a job with these parameters requires. The job's log entry carries them.
-pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> RequiredRights {
+pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> RequiredJobRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
     let path = declaration.bucket_param.and_then(|name| params.get(name)?.as_str());
@@ -242,7 +247,7 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
     let is_for_administrators = bucket == Some(bucket_files::PLUGIN_BUCKET);
     let groups =
         if is_for_administrators { JobDeclaration::READ.groups } else { declaration.groups };
-    RequiredRights {
+    RequiredJobRights {
         users: owned(declaration.users),
         groups: owned(groups),
         bucket: bucket.map(str::to_owned),
@@ -259,10 +264,10 @@ pub fn rights_with_permit_scope(
     caller: CallingUserAndTime<'_>,
     declaration: &JobDeclaration,
     params: &Params,
-) -> RequiredRights {
+) -> RequiredJobRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
     // Most changes of the configuration are not by permit, and their log entries stay small.
     let scope = scope.filter(|it| !it.permits.is_empty() || declaration.group != "configuration");
-    RequiredRights { scope, ..declared_rights(declaration, params) }
+    RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

@@ -9,8 +9,8 @@ use tiebeam_core::job_declaration::{Param, ParamType, Params};
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_databases::database_config::{self, DataVolumeConfig, ResolvedDatabase};
-use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_databases::size_units::parse_size;
+use tiebeam_databases::volume_node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 const DEFAULT_OWNER: [u32; 2] = [500, 500];
@@ -23,7 +23,7 @@ pub(crate) const OWNER: Param = Param::optional(
 );
 
 /// A parameter of ConfD that has no meaning here.
-pub(crate) const fn ignored_param(name: &'static str) -> Param {
+pub(crate) const fn ignored_legacy_param(name: &'static str) -> Param {
     Param::optional(name, ParamType::Object, IGNORED)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn check_new_name<'a>(
 }
 
 /// The targets of a job that acts on all nodes of the volume that [`find_volume`] finds.
-pub(crate) fn volume_targets(
+pub(crate) fn volume_job_targets(
     state: &State,
     params: &Params,
     fields: [&str; 2],
@@ -80,7 +80,7 @@ pub(crate) fn volume_targets(
     let (name, mut volume) = find_volume(state, params, fields)?;
     volume.nodes.sort_unstable();
     Ok(JobTargets::from_nodes(volume.nodes)
-        .using(state, &[database_config::VOLUMES_SECTION, &name]))
+        .with_config_dependency(state, &[database_config::VOLUMES_SECTION, &name]))
 }
 
 /// The volume that one of two parameters names: the first by name, the second by id.
@@ -109,7 +109,7 @@ pub(crate) fn find_volume(
 }
 
 /// The nodes of the parameter `nodes`, in the order given.
-pub(crate) fn ordered_nodes(run: &Run) -> Result<Vec<u32>, JobError> {
+pub(crate) fn nodes_in_given_order(run: &Run) -> Result<Vec<u32>, JobError> {
     let mut nodes = Vec::new();
     for selector in run.list_param("nodes") {
         for node in node_selector::nodes_from_selectors(run, "nodes", &vec![selector].into())? {
@@ -130,15 +130,15 @@ pub(crate) fn is_online(run: &Run, node: u32) -> bool {
 }
 
 /// Sends requests about one volume to nodes.
-pub(crate) struct VolumeRequester<'a> {
+pub(crate) struct VolumeOperationClient<'a> {
     pub run: &'a Run,
     pub disk: &'a str,
     pub volume: &'a str,
 }
 
-impl<'a> VolumeRequester<'a> {
+impl<'a> VolumeOperationClient<'a> {
     pub(crate) fn for_database(run: &'a Run, database: &'a ResolvedDatabase) -> Self {
-        VolumeRequester { run, disk: &database.volume.disk, volume: &database.config.volume }
+        VolumeOperationClient { run, disk: &database.volume.disk, volume: &database.config.volume }
     }
 
     fn request(&self, operation: VolumeOperation) -> VolumeNodeRequest {
@@ -159,7 +159,8 @@ impl<'a> VolumeRequester<'a> {
         if !is_online(self.run, node) {
             return Err(self.decline(node, "the node is offline: start it, or leave it out"));
         }
-        let response = self.run.world().databases().query_node(node, self.request(operation)).await;
+        let response =
+            self.run.world().databases().query_volume_on_node(node, self.request(operation)).await;
         let response = response.map_err(|why| self.decline(node, why))?;
         serde_json::from_value(response).map_err(|error| self.decline(node, error))
     }

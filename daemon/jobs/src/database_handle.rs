@@ -54,11 +54,11 @@ impl<'a> DatabaseHandle<'a> {
     ) -> Result<(), JobError> {
         let name = self.name.clone();
         let proposal = DatabaseStepProposal { name, id: self.id.clone(), epoch, step };
-        self.run.world().databases().propose_step(proposal).await
+        self.run.world().databases().propose_failover_step(proposal).await
     }
 
     /// The database's problems, or else the role of each instance.
-    pub(crate) fn describe(&self, health: &DatabaseHealth) -> String {
+    pub(crate) fn describe_health(&self, health: &DatabaseHealth) -> String {
         let state = self.run.world().latest_state();
         let problems = health.problems(&state);
         if problems.is_empty() {
@@ -83,7 +83,7 @@ impl<'a> DatabaseHandle<'a> {
                 return Ok(health);
             }
             self.run.ensure_not_stopped()?;
-            let description = self.describe(&health);
+            let description = self.describe_health(&health);
             if clock.cluster_time_us() >= deadline_us {
                 return Err(JobError::Timeout(format!(
                     "{} has not {goal} within {} s, and no change is taken back: {description}",
@@ -100,7 +100,10 @@ impl<'a> DatabaseHandle<'a> {
 }
 
 /// Fails a wait whose change was taken back by another job.
-pub(crate) fn ensure_running_is(health: &DatabaseHealth, running: bool) -> Result<(), JobError> {
+pub(crate) fn ensure_desired_run_state(
+    health: &DatabaseHealth,
+    running: bool,
+) -> Result<(), JobError> {
     if health.database.config.running == running {
         return Ok(());
     }
@@ -110,19 +113,19 @@ pub(crate) fn ensure_running_is(health: &DatabaseHealth, running: bool) -> Resul
 
 /// Whether the database takes writes. Fails if another job has stopped it.
 pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
-    ensure_running_is(health, true)?;
+    ensure_desired_run_state(health, true)?;
     // An older status may come from a primary that `db_stop` is about to stop.
     let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
     Ok(is_current && health.run_state() == DatabaseRunState::Running)
 }
 
 /// Like [`takes_writes`], but a primary that is read-only for lack of disk space counts too.
-pub(crate) fn has_settled_primary(health: &DatabaseHealth) -> Result<bool, JobError> {
-    Ok(takes_writes(health)? || health.is_read_only())
+pub(crate) fn has_serving_primary(health: &DatabaseHealth) -> Result<bool, JobError> {
+    Ok(takes_writes(health)? || health.is_primary_disk_full())
 }
 
 /// Turns `Declined` into `Failed`, because `Declined` tells callers that nothing was done.
-pub(crate) fn after_a_change(error: JobError) -> JobError {
+pub(crate) fn declined_to_failed(error: JobError) -> JobError {
     match error {
         JobError::Declined(why) => JobError::Failed(why),
         other => other,

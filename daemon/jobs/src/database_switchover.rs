@@ -3,12 +3,12 @@
 //! A switchover is a restart of the primary. The primary shuts down cleanly, so its standbys have
 //! all of its WAL, and the preferred one wins the election that follows.
 
-use crate::database_handle::{DatabaseHandle, ensure_running_is, has_settled_primary};
+use crate::database_handle::{DatabaseHandle, ensure_desired_run_state, has_serving_primary};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
-use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
@@ -18,7 +18,7 @@ const STANDBY_POLL_MS: u64 = 250;
 
 /// The request to restart one instance. Apply takes it once, however often it is proposed.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct InstanceRestart {
+pub(crate) struct PostgresRestartRequest {
     pub node: u32,
     /// For a primary, the standby that should take over.
     pub prefer: Option<u32>,
@@ -27,9 +27,9 @@ pub(crate) struct InstanceRestart {
     number: u64,
 }
 
-/// The end of an [`InstanceRestart`].
+/// The end of an [`PostgresRestartRequest`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct InstanceRestartResult {
+pub(crate) struct PostgresRestartResult {
     /// The winner of the newest election.
     pub primary: u32,
     /// Whether the instance runs again. Otherwise it has failed, or its node has gone away.
@@ -38,10 +38,14 @@ pub(crate) struct InstanceRestartResult {
     pub start_error: Option<String>,
 }
 
-impl InstanceRestart {
-    pub(crate) fn new(health: &DatabaseHealth, node: u32, prefer: Option<u32>) -> InstanceRestart {
+impl PostgresRestartRequest {
+    pub(crate) fn new(
+        health: &DatabaseHealth,
+        node: u32,
+        prefer: Option<u32>,
+    ) -> PostgresRestartRequest {
         let state = health.database.failover.clone().unwrap_or_default();
-        InstanceRestart {
+        PostgresRestartRequest {
             node,
             prefer,
             is_primary: state.primary == Some(node),
@@ -54,8 +58,8 @@ impl InstanceRestart {
     pub(crate) async fn run(
         self,
         database: &DatabaseHandle<'_>,
-    ) -> Result<InstanceRestartResult, JobError> {
-        let InstanceRestart { node, prefer, number, .. } = self;
+    ) -> Result<PostgresRestartResult, JobError> {
+        let PostgresRestartRequest { node, prefer, number, .. } = self;
         let run = database.run;
         let what = if prefer.is_some() { "a switchover" } else { "a restart" };
         let why = format!("{} asked for {what} by job {}", run.caller(), run.job_id());
@@ -64,17 +68,21 @@ impl InstanceRestart {
         let goal = format!("restarted on {}", database.node_name(node));
         let health = database.wait_until(&goal, |health| self.has_ended(health)).await?;
         let primary = health.database.failover.as_ref().map_or(node, |state| state.last);
-        let is_back = matches!(health.role(node), InstanceRole::Primary | InstanceRole::Standby);
-        Ok(InstanceRestartResult { primary, is_back, start_error: self.start_error(&health) })
+        let is_back = matches!(
+            health.role(node),
+            PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
+        );
+        Ok(PostgresRestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
     fn start_error(&self, health: &DatabaseHealth) -> Option<String> {
         let status = health.status(self.node).filter(|status| status.restart == self.number)?;
-        (status.role == InstanceRole::Failed).then(|| status.error.clone().unwrap_or_default())
+        (status.role == PostgresInstanceRole::Failed)
+            .then(|| status.error.clone().unwrap_or_default())
     }
 
     fn has_ended(&self, health: &DatabaseHealth) -> Result<bool, JobError> {
-        ensure_running_is(health, true)?;
+        ensure_desired_run_state(health, true)?;
         let Some(state) = &health.database.failover else { return Ok(false) };
         if state.restart_count(self.node) < self.number {
             let name = &health.database.name;
@@ -89,14 +97,14 @@ impl InstanceRestart {
         }
         let has_stopped = health.status(self.node).is_some_and(|own| own.restart >= self.number);
         let is_back = match health.role(self.node) {
-            InstanceRole::Primary => has_stopped,
-            InstanceRole::Standby => has_stopped && health.has_caught_up(self.node),
-            InstanceRole::Offline | InstanceRole::Rebuilding => true,
+            PostgresInstanceRole::Primary => has_stopped,
+            PostgresInstanceRole::Standby => has_stopped && health.has_caught_up(self.node),
+            PostgresInstanceRole::Offline | PostgresInstanceRole::Rebuilding => true,
             _ => has_failed,
         };
         let is_elected = !self.is_primary || state.epoch > self.epoch;
         let is_spare = !health.database.config.active.contains(&self.node);
-        Ok(has_settled_primary(health)? && is_elected && (is_back || is_spare))
+        Ok(has_serving_primary(health)? && is_elected && (is_back || is_spare))
     }
 
     /// Runs a switchover. Returns the new primary, and fails if the old one stays.
@@ -130,14 +138,14 @@ impl InstanceRestart {
 }
 
 /// The reason why a database would take no writes while `node` is down, even after a switchover.
-fn outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
+fn write_outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
     let database = &health.database;
     let state = database.failover.as_ref()?;
-    if health.run_state() != DatabaseRunState::Running && !health.is_read_only() {
+    if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
         return None;
     }
     // A primary without its daemon cannot switch over, but its synchronous standbys can replace it.
-    let is_standby = |node: &u32| health.role(*node) == InstanceRole::Standby;
+    let is_standby = |node: &u32| health.role(*node) == PostgresInstanceRole::Standby;
     let standbys = match health.primary() {
         Some(_) => health.switchover_candidates(),
         None if state.quorum.iter().all(is_standby) => state.quorum.iter().copied().collect(),
@@ -153,7 +161,7 @@ fn outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<
 }
 
 /// The running databases that have an instance on a node which is about to go down.
-pub(crate) struct DatabasesOnNode<'a> {
+pub(crate) struct NodeDatabaseEvacuation<'a> {
     pub run: &'a Run,
     pub node: u32,
     /// Whether the node's PostgreSQL goes down too, and not only its daemon.
@@ -162,8 +170,8 @@ pub(crate) struct DatabasesOnNode<'a> {
     pub remedy: Option<&'a str>,
 }
 
-impl DatabasesOnNode<'_> {
-    fn handles(&self) -> Vec<DatabaseHandle<'_>> {
+impl NodeDatabaseEvacuation<'_> {
+    fn affected_database_handles(&self) -> Vec<DatabaseHandle<'_>> {
         let state = self.run.world().latest_state();
         // A node of a lower level could not read the step of a switchover.
         if state.feature_level < feature_level::DATABASE_CHANGES {
@@ -179,36 +187,42 @@ impl DatabasesOnNode<'_> {
     }
 
     /// The standbys to switch over to. Empty unless the node is the primary.
-    fn successors(&self, health: &DatabaseHealth) -> Vec<u32> {
-        let is_settled = has_settled_primary(health) == Ok(true) && !health.database.is_held();
+    fn switchover_targets(&self, health: &DatabaseHealth) -> Vec<u32> {
+        let is_settled =
+            has_serving_primary(health) == Ok(true) && !health.database.is_held_after_recovery();
         if self.is_primary(health) && is_settled {
             return health.switchover_candidates();
         }
         Vec::new()
     }
 
-    fn refusal(&self, health: &DatabaseHealth) -> Option<String> {
-        let stays_primary = self.is_primary(health) && self.successors(health).is_empty();
+    fn refusal_reason(&self, health: &DatabaseHealth) -> Option<String> {
+        let stays_primary = self.is_primary(health) && self.switchover_targets(health).is_empty();
         if !self.stops_instances && !stays_primary {
             return None;
         }
-        outage_reason(health, self.node, &self.run.state().node_name(self.node))
+        write_outage_reason(health, self.node, &self.run.state().node_name(self.node))
     }
 
     /// Waits briefly for an election or a standby that is on its way. Returns the newest health.
-    async fn check_one(&self, database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
+    async fn check_database_stays_writable(
+        &self,
+        database: &DatabaseHandle<'_>,
+    ) -> Result<DatabaseHealth, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
         loop {
             let health = database.health().await?;
-            let refusal = self.refusal(&health);
+            let refusal = self.refusal_reason(&health);
             let is_joining = |node: &u32| {
-                !matches!(health.role(*node), InstanceRole::Primary | InstanceRole::Offline)
-                    && !health.is_streaming(*node)
+                !matches!(
+                    health.role(*node),
+                    PostgresInstanceRole::Primary | PostgresInstanceRole::Offline
+                ) && !health.is_streaming(*node)
             };
             let is_changing = match refusal {
                 Some(_) => health.database.config.active.iter().any(is_joining),
-                None => has_settled_primary(&health) == Ok(false) && health.is_usable(self.node),
+                None => has_serving_primary(&health) == Ok(false) && health.is_usable(self.node),
             };
             if self.remedy.is_some() && is_changing && clock.cluster_time_us() < deadline_us {
                 self.run.ensure_not_stopped()?;
@@ -225,10 +239,13 @@ impl DatabasesOnNode<'_> {
 
     /// Declines the job if a database would take no writes. Changes nothing, and returns the names
     /// of the databases that need a switchover.
-    pub(crate) async fn check(&self) -> Result<Vec<String>, JobError> {
+    pub(crate) async fn check_all_stay_writable(&self) -> Result<Vec<String>, JobError> {
         let mut names = Vec::new();
-        for database in self.handles() {
-            if !self.successors(&self.check_one(&database).await?).is_empty() {
+        for database in self.affected_database_handles() {
+            if !self
+                .switchover_targets(&self.check_database_stays_writable(&database).await?)
+                .is_empty()
+            {
                 names.push(database.name);
             }
         }
@@ -237,17 +254,23 @@ impl DatabasesOnNode<'_> {
 
     /// Checks all databases, and then moves each primary to a standby. A standby on a node of
     /// `next` is the last choice, because that node goes down soon, too.
-    pub(crate) async fn switch_over(&self, next: &[u32]) -> Result<(), JobError> {
-        let names = self.check().await?;
+    pub(crate) async fn move_primaries_away(&self, next: &[u32]) -> Result<(), JobError> {
+        let names = self.check_all_stay_writable().await?;
         let is_forced = self.remedy.is_none();
-        for database in self.handles().into_iter().filter(|one| names.contains(&one.name)) {
+        for database in
+            self.affected_database_handles().into_iter().filter(|one| names.contains(&one.name))
+        {
             let database = if is_forced { database.with_timeout_s(BRIEF_WAIT_S) } else { database };
             let health = database.health().await?;
-            let target = self.successors(&health).into_iter().min_by_key(|n| next.contains(n));
+            let target =
+                self.switchover_targets(&health).into_iter().min_by_key(|n| next.contains(n));
             if target.is_none() {
                 continue;
             }
-            match InstanceRestart::new(&health, self.node, target).switch_over(&database).await {
+            match PostgresRestartRequest::new(&health, self.node, target)
+                .switch_over(&database)
+                .await
+            {
                 Err(JobError::Failed(why) | JobError::Conflict(why) | JobError::Timeout(why))
                     if is_forced =>
                 {

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tiebeam_core::bucket_files::FileContent;
+use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::device_action::DeviceCommandFlags;
@@ -21,7 +21,7 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_databases::database_health::DatabaseHealth;
-use tiebeam_databases::node_requests::VolumeNodeRequest;
+use tiebeam_databases::volume_node_requests::VolumeNodeRequest;
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
@@ -77,7 +77,7 @@ pub struct CommandRequest {
     pub plugin: Option<Box<PluginCommand>>,
     /// A step of a template's rollout to perform instead of running `argv`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub template: Option<Box<TemplateCommand>>,
+    pub template: Option<Box<TemplateRolloutStepRequest>>,
     /// The policy for a device request, such as whether the request expires. The policy is stored
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
@@ -89,7 +89,7 @@ pub struct CommandRequest {
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct PluginCommand {
     pub plugin: String,
-    pub archive: FileContent,
+    pub archive: FileDigestAndSize,
     /// The program's standard input, without `node` and `config`.
     pub input: Params,
     /// The names of the secret parameters.
@@ -102,7 +102,7 @@ pub struct PluginCommand {
 
 /// One step of a rollout. The node takes the template and its values from the job's base revision.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct TemplateCommand {
+pub struct TemplateRolloutStepRequest {
     pub name: String,
     pub step: tiebeam_proto::rollout::RolloutStep,
     pub force: bool,
@@ -143,7 +143,7 @@ pub struct SealedSecret {
 
 /// A secret that is derived, not stored.
 #[derive(Clone, Debug)]
-pub struct DerivedSecret {
+pub struct DerivedSecretHashAndNonce {
     /// The hex SHA-256 of the secret. The replicated state stores this hash, and `user_init` checks
     /// a one-time secret against it.
     pub hash: String,
@@ -162,7 +162,7 @@ pub struct CheckedCertificate {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct CertificateInput {
+pub struct CertificateCheckRequest {
     /// The private key, PEM.
     pub key: String,
     /// The certificate or chain, PEM.
@@ -232,7 +232,7 @@ impl ChildJobRequest {
 
 /// One daemon process on a node, from its start to its exit.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct DaemonInstance {
+pub struct DaemonProcessInfo {
     /// An id that distinguishes this process from every other one.
     pub run: String,
     /// The daemon's version.
@@ -257,7 +257,7 @@ pub struct WrittenSupportArchive {
 /// the other services.
 pub trait World: Send + Sync {
     /// Wall clock and cluster time.
-    fn clock(&self) -> &dyn Clock;
+    fn clock(&self) -> &dyn JobClock;
     /// Hashing, encryption and certificates.
     fn secrets(&self) -> &dyn SecretsAccess;
     /// Access to archived jobs and old config revisions.
@@ -265,11 +265,11 @@ pub trait World: Send + Sync {
     /// Access to the cluster's nodes and their status, as seen from the master.
     fn cluster(&self) -> &dyn ClusterAccess;
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    fn devices(&self) -> &dyn DeviceAccess;
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess;
     /// Access to the databases' statuses and failover state.
     fn databases(&self) -> &dyn DatabaseAccess;
     /// Access to the bytes of the buckets' files.
-    fn files(&self) -> &dyn FileAccess;
+    fn files(&self) -> &dyn BucketFileAccess;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
@@ -278,7 +278,10 @@ pub trait World: Send + Sync {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
     /// The result that the program of an ended command wrote, if it wrote one.
-    fn program_result(&self, key: &str) -> BoxFuture<'static, Result<ProgramResult, JobError>>;
+    fn command_program_result(
+        &self,
+        key: &str,
+    ) -> BoxFuture<'static, Result<ProgramResult, JobError>>;
     /// The running job's own entry in the latest replicated state. `None` for a job that completes
     /// in a single log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
@@ -286,7 +289,7 @@ pub trait World: Send + Sync {
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
     /// Returns the key of a command that an earlier execution of the job function started, but that
     /// the current execution has not requested. `asked` holds the requested keys.
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String>;
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
@@ -314,7 +317,7 @@ pub trait World: Send + Sync {
 }
 
 /// Wall clock and cluster time.
-pub trait Clock: Send + Sync {
+pub trait JobClock: Send + Sync {
     /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
     /// same value.
     fn now(&self) -> Time;
@@ -327,7 +330,7 @@ pub trait Clock: Send + Sync {
     /// any decision that depends on this time.
     fn cluster_time_us(&self) -> u64;
     /// The current time, for checking whether permits and tokens have expired.
-    fn expiry_clock(&self) -> ClusterAndWallTime;
+    fn now_for_expiry_checks(&self) -> ClusterAndWallTime;
     /// The time zone with this IANA name, from the system's database.
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone>;
 
@@ -345,14 +348,17 @@ pub trait SecretsAccess: Send + Sync {
     /// Encrypts a secret value that will be stored at the given config path.
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
     /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
-    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
+    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce;
     /// The secret itself that `derive` stands for, for a job that must also seal it or hand it to a
     /// command. Every run of the job gets the same value.
-    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError>;
+    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError>;
     /// Checks a certificate before it is used.
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
+    fn check_certificate(
+        &self,
+        offer: &CertificateCheckRequest,
+    ) -> Result<CheckedCertificate, JobError>;
     /// The certificates in use: those of the client port, of this node and of the cluster's CA.
     fn certificates(&self) -> Value;
     /// Hex SHA-256 of the cluster's CA certificate, as a join token carries it.
@@ -368,11 +374,11 @@ pub trait HistoryAccess: Send + Sync {
     fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The lowest job sequence number that can belong to the current account with this user name.
     /// Earlier jobs belong to a previous account of the same name.
-    fn first_job_of(&self, user: &str) -> u64;
+    fn account_first_job_sequence(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError>;
     /// The last successful job before this one that had the same name and parameters.
-    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
     /// The configuration at a revision that is still retained.
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
     /// Verifies the entire stored history against the hash chain.
@@ -394,21 +400,26 @@ pub trait ClusterAccess: Send + Sync {
     fn node_state(&self, node: u32) -> MemberLiveness;
     /// Whether the master has heard from a node after this cluster time. A dead node still counts
     /// as `online` for a moment.
-    fn seen_since(&self, node: u32, since_us: u64) -> bool;
+    fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool;
     /// When a node booted, if known, as RFC 3339.
     fn node_boot_time(&self, node: u32) -> Option<String>;
     /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
     fn health(&self) -> Value;
     /// Waits until `node` has written config revision `revision` or a later one to its
     /// `cluster.yaml`. Returns false after `timeout_s`.
-    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
+    fn wait_for_config_published(
+        &self,
+        node: u32,
+        revision: u64,
+        timeout_s: u64,
+    ) -> BoxFuture<'static, bool>;
     /// Returns a description of the daemon process on `node`. Also restarts that daemon if its run
     /// id equals the argument `ending`.
     fn query_or_restart_daemon(
         &self,
         node: u32,
         ending: String,
-    ) -> BoxFuture<'static, Option<DaemonInstance>>;
+    ) -> BoxFuture<'static, Option<DaemonProcessInfo>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
     /// The error of the master's last attempt at a background task. With `kind` set to `held`, the
@@ -423,7 +434,7 @@ pub trait ClusterAccess: Send + Sync {
     /// run's result is discarded.
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
     /// Collects diagnostic data into one archive, without secrets.
-    fn collect_debug(
+    fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>>;
@@ -431,7 +442,7 @@ pub trait ClusterAccess: Send + Sync {
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
 /// nothing to the raft log.
-pub trait DeviceAccess: Send + Sync {
+pub trait ProbeAndImageStoreAccess: Send + Sync {
     /// Asks a node to probe devices.
     fn send_probe_request(
         &self,
@@ -439,7 +450,7 @@ pub trait DeviceAccess: Send + Sync {
         survey: DevicePollRequest,
     ) -> BoxFuture<'static, DevicePollResult>;
     /// Sends a request to a member's image store.
-    fn image_request(
+    fn call_image_store(
         &self,
         node: u32,
         request: FirmwareImageStoreRequest,
@@ -451,36 +462,39 @@ pub trait DatabaseAccess: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
     fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>>;
     /// Asks a node a question about a volume. Nothing is written to the raft log.
-    fn query_node(
+    fn query_volume_on_node(
         &self,
         node: u32,
         request: VolumeNodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
     /// Writes a failover step to the log, and waits until it is applied or refused.
-    fn propose_step(&self, step: DatabaseStepProposal) -> BoxFuture<'static, Result<(), JobError>>;
+    fn propose_failover_step(
+        &self,
+        step: DatabaseStepProposal,
+    ) -> BoxFuture<'static, Result<(), JobError>>;
 
     /// Cancels the backup job with this sequence number, in the name of `user`.
     fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
 }
 
 /// The bytes of the buckets' files and plug-ins, which State does not hold.
-pub trait FileAccess: Send + Sync {
+pub trait BucketFileAccess: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
     fn store_on_majority(
         &self,
         bytes: Vec<u8>,
-    ) -> BoxFuture<'static, Result<FileContent, JobError>>;
+    ) -> BoxFuture<'static, Result<FileDigestAndSize, JobError>>;
     /// Whether the master has no copy of this file, and got none from the nodes that answer.
-    fn is_missing(&self, path: &str) -> bool;
+    fn is_file_unavailable(&self, path: &str) -> bool;
     /// Asks a node whether it has stored every listed file. A node that does not answer has not.
     fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool>;
     /// Checks a plug-in's archive, and returns its declaration.
-    fn read_plugin(
+    fn read_plugin_manifest(
         &self,
-        archive: FileContent,
+        archive: FileDigestAndSize,
     ) -> BoxFuture<'static, Result<PluginManifest, JobError>>;
     /// Asks a node whether it would run a plug-in. Returns the system user, or the reason why not.
-    fn plugin_user_on(
+    fn query_plugin_system_user(
         &self,
         node: u32,
         plugin: String,

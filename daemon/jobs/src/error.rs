@@ -71,7 +71,7 @@ impl JobError {
     }
 
     /// The error with which a cancelled or timed-out job ends.
-    pub fn if_job_stopped(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
+    pub fn from_cancel_or_deadline(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
         if let Some(by) = &job.cancel {
             return Some(JobError::Cancelled(format!("cancelled by {by}")));
         }

@@ -2,20 +2,22 @@
 //! [`World`].
 
 use crate::environment_traits::{ChildJobRequest, CommandRequest, World};
-use crate::environment_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
+use crate::environment_traits::{
+    ClusterAccess, HistoryAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+};
 use crate::error::JobError;
 use crate::reader::HistoryReader;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_core::config_transaction::ConfigDraft;
+use tiebeam_core::config_transaction::ConfigTransaction;
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{DerivedSecretRef, JobPlan, PlannedStateWrite};
-use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, irreversible_effect};
+use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, find_irreversible_effect};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
 use tiebeam_proto::Outcome;
@@ -30,7 +32,7 @@ pub struct Run {
 struct RunInner {
     caller: String,
     params: Params,
-    draft: Mutex<ConfigDraft>,
+    draft: Mutex<ConfigTransaction>,
     /// The keys of the commands that this run has requested.
     requested: Mutex<BTreeSet<String>>,
     world: Arc<dyn World>,
@@ -40,16 +42,16 @@ impl Run {
     /// Creates the context for a job that `caller` submitted. The job reads from the replicated
     /// state `base`.
     pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
-        let draft = Mutex::new(ConfigDraft::new(base));
+        let draft = Mutex::new(ConfigTransaction::new(base));
         let requested = Mutex::default();
         Run { shared: Arc::new(RunInner { caller, params, draft, requested, world }) }
     }
 
-    fn lock_draft(&self) -> MutexGuard<'_, ConfigDraft> {
+    fn lock_config_draft(&self) -> MutexGuard<'_, ConfigTransaction> {
         self.shared.draft.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_requested_keys_mutex(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn lock_requested_command_keys(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.shared.requested.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -59,21 +61,24 @@ impl Run {
     }
 
     /// The caller together with the current time, for permission checks.
-    pub fn principal(&self) -> CallingUserAndTime<'_> {
-        CallingUserAndTime { user: self.caller(), now: self.world().clock().expiry_clock() }
+    pub fn caller_and_time(&self) -> CallingUserAndTime<'_> {
+        CallingUserAndTime {
+            user: self.caller(),
+            now: self.world().clock().now_for_expiry_checks(),
+        }
     }
 
     /// The caller's visibility rights, which determine the jobs that the caller may see.
-    pub fn caller_as_viewer(&self) -> JobVisibilityScope {
+    pub fn caller_job_visibility(&self) -> JobVisibilityScope {
         JobVisibilityScope::new(
             &self.state(),
             self.caller(),
-            self.world().history().first_job_of(self.caller()),
+            self.world().history().account_first_job_sequence(self.caller()),
         )
     }
 
     /// Runs a job function that scans the history, on a thread where it may block.
-    pub fn run_blocking_with_history(
+    pub fn run_history_scan(
         self,
         function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
@@ -93,7 +98,10 @@ impl Run {
 
     /// The error with which the job ends, if it is cancelled or past its deadline.
     pub fn stop_reason(&self) -> Option<JobError> {
-        JobError::if_job_stopped(&*self.world().own_job()?, self.world().clock().cluster_time_us())
+        JobError::from_cancel_or_deadline(
+            &*self.world().own_job()?,
+            self.world().clock().cluster_time_us(),
+        )
     }
 
     /// Reports that `done` of `count` items are finished.
@@ -167,7 +175,7 @@ impl Run {
     }
 
     /// Wall clock and cluster time.
-    pub fn clock(&self) -> &dyn Clock {
+    pub fn clock(&self) -> &dyn JobClock {
         self.world().clock()
     }
 
@@ -187,7 +195,7 @@ impl Run {
     }
 
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    pub fn device_requests(&self) -> &dyn DeviceAccess {
+    pub fn probe_and_image_access(&self) -> &dyn ProbeAndImageStoreAccess {
         self.world().devices()
     }
 
@@ -215,34 +223,34 @@ impl Run {
     /// The replicated state from which this job function started. Reads through this state are not
     /// added to the read set, so a job that writes must read through [`Run::get_config`].
     pub fn state(&self) -> Arc<State> {
-        self.lock_draft().base_state().clone()
+        self.lock_config_draft().base_state().clone()
     }
 
     /// Returns the config value at a path, with secrets replaced by their hashes. Adds the path to
     /// the read set.
     pub fn get_config(&self, path: &ConfigPath) -> Option<Value> {
-        self.lock_draft().get(path)
+        self.lock_config_draft().get(path)
     }
 
     /// Whether a path exists. Adds the path to the read set.
     pub fn has_config_path(&self, path: &ConfigPath) -> bool {
-        self.lock_draft().has_path(path)
+        self.lock_config_draft().has_path(path)
     }
 
     /// Returns the revision of the last change at or below a path. Adds the path to the read set.
     pub fn last_change_revision(&self, path: &ConfigPath) -> Option<u64> {
-        self.lock_draft().revision_at(path)
+        self.lock_config_draft().revision_at(path)
     }
 
     /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
     /// add to the read set.
     pub fn config(&self) -> ConfigTree {
-        self.lock_draft().config().clone()
+        self.lock_config_draft().config().clone()
     }
 
     /// Puts a value into the configuration.
     pub fn set_config(&self, path: &ConfigPath, value: Value) -> Result<(), JobError> {
-        Ok(self.lock_draft().set(path, value)?)
+        Ok(self.lock_config_draft().set(path, value)?)
     }
 
     /// Encrypts a secret and stores it in the configuration. An unchanged secret is not encrypted
@@ -251,7 +259,7 @@ impl Run {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
             config_tree::sealed_ciphertext(stored)
-                .is_some_and(|text| self.world().secrets().is_sealed_value(text, value))
+                .is_some_and(|text| self.world().secrets().ciphertext_matches_value(text, value))
         };
         if let Some(stored) = stored.filter(is_same) {
             self.last_change_revision(path);
@@ -268,28 +276,28 @@ impl Run {
 
     /// Removes a path from the configuration.
     pub fn remove_config(&self, path: &ConfigPath) -> Result<(), JobError> {
-        Ok(self.lock_draft().remove(path)?)
+        Ok(self.lock_config_draft().remove(path)?)
     }
 
     /// Adds a write to the part of the replicated state that is outside the configuration tree.
     pub fn add_state_write(&self, write: PlannedStateWrite) {
-        self.lock_draft().add_state_write(write);
+        self.lock_config_draft().add_state_write(write);
     }
 
     /// Adds a membership change, which is committed together with the job's writes. A job can make
     /// only one membership change.
-    pub fn change_member(&self, change: MemberChange) {
-        self.lock_draft().change_member(change);
+    pub fn plan_membership_change(&self, change: MemberChange) {
+        self.lock_config_draft().set_membership_change(change);
     }
 
     /// Adds a warning to the result.
     pub fn warn(&self, text: impl Into<String>) {
-        self.lock_draft().add_warning(text);
+        self.lock_config_draft().add_warning(text);
     }
 
     /// The diff of this run's changes so far.
     pub fn config_changes(&self) -> Vec<Change> {
-        self.lock_draft().changes()
+        self.lock_config_draft().changes()
     }
 
     /// Derives a secret for `subject` and returns its hash for storage. The job's output gets a
@@ -318,7 +326,7 @@ impl Run {
         form: Option<String>,
     ) -> String {
         let derived = self.world().secrets().derive(purpose, subject);
-        self.lock_draft().add_derived_secret(DerivedSecretRef {
+        self.lock_config_draft().add_derived_secret(DerivedSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
             subject: subject.to_owned(),
@@ -333,7 +341,7 @@ impl Run {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        self.lock_requested_keys_mutex().insert(request.key.clone());
+        self.lock_requested_command_keys().insert(request.key.clone());
         self.shared.world.run_command(request)
     }
 
@@ -359,7 +367,7 @@ impl Run {
     /// executions recorded. If a command is missing, the job's code has changed, and the result
     /// does not describe what was done.
     fn check_commands_replayed(&self) -> Result<(), JobError> {
-        match self.shared.world.unrequested_recorded_command(&self.lock_requested_keys_mutex()) {
+        match self.shared.world.find_unreplayed_command(&self.lock_requested_command_keys()) {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
                 "the job's code changed: it does not ask any more for {key}, which was recorded"
@@ -375,7 +383,7 @@ impl Run {
             Outcome::Ok | Outcome::Failed => self.check_commands_replayed().and(result),
             _ => result,
         };
-        let draft = self.lock_draft().take();
+        let draft = self.lock_config_draft().take();
         let validated = result.and_then(|output| {
             draft.validate_writes()?;
             Ok(output)
@@ -394,7 +402,7 @@ impl Run {
     }
 }
 
-fn dry_run_plan(draft: &ConfigDraft) -> JobPlan {
+fn dry_run_plan(draft: &ConfigTransaction) -> JobPlan {
     let changes = draft.changes();
     let mut plan = json!({
         "base_revision": draft.base_state().revision,
@@ -402,13 +410,14 @@ fn dry_run_plan(draft: &ConfigDraft) -> JobPlan {
         "commands": [],
         "locks": [],
     });
-    let readers = tiebeam_core::templates::templates_reading(&draft.base_state().config, &changes);
+    let readers =
+        tiebeam_core::templates::templates_affected_by(&draft.base_state().config, &changes);
     if !readers.is_empty() {
         plan["templates"] = json!(readers);
     }
     let done = draft.clone().into_ok_plan(None);
     if draft.base_state().feature_level >= feature_level::CHANGE_CONTROL
-        && let Some(what) = irreversible_effect(&done.writes, &changes)
+        && let Some(what) = find_irreversible_effect(&done.writes, &changes)
     {
         plan[IRREVERSIBLE_KEY] = json!(what);
     }

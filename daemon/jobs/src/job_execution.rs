@@ -10,20 +10,20 @@ use tiebeam_core::saved_plans::PlanFingerprint;
 use tiebeam_proto::Kind;
 
 /// Runs the job, and returns its outcome and the changes that it would make.
-pub async fn run_job_to_result(job: &Job, run: Run, dry_run: bool) -> JobPlan {
+pub async fn run_job_to_plan(job: &Job, run: Run, dry_run: bool) -> JobPlan {
     let saves_targets = dry_run
         && job.declaration.kind == Kind::Act
         && run.state().feature_level >= feature_level::CHANGE_CONTROL;
     if !saves_targets {
         let result = match check_planned_targets(job, &run) {
-            Ok(()) => call_function(job, &run, dry_run).await,
+            Ok(()) => call_job_function(job, &run, dry_run).await,
             Err(error) => Err(error),
         };
         return run.into_plan(result, dry_run);
     }
     let targets = resolve_targets(job, &run);
     let result = match &targets {
-        Ok(_) if job.declaration.has_preview => call_function(job, &run, dry_run).await,
+        Ok(_) if job.declaration.has_preview => call_job_function(job, &run, dry_run).await,
         Ok(_) => Ok(Value::Null),
         Err(error) => Err(error.clone()),
     };
@@ -34,7 +34,7 @@ pub async fn run_job_to_result(job: &Job, run: Run, dry_run: bool) -> JobPlan {
     plan
 }
 
-async fn call_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
+async fn call_job_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
     match job.declaration.plugin {
         Some(installed) => plugin_run::run_plugin_job(run, installed, dry_run).await,
         None => (job.run)(run.clone()).await,
@@ -43,9 +43,9 @@ async fn call_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, Job
 
 fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
     if let Some(installed) = job.declaration.plugin {
-        return plugin_run::targets(run, installed);
+        return plugin_run::plugin_job_targets(run, installed);
     }
-    Ok((job.declaration.targets)(&run.state(), run.principal(), run.params())?)
+    Ok((job.declaration.targets)(&run.state(), run.caller_and_time(), run.params())?)
 }
 
 /// Checks that an act which applies a plan still has the planned targets. A rerun of an act that
@@ -56,6 +56,6 @@ fn check_planned_targets(job: &Job, run: &Run) -> Result<(), JobError> {
     let plan = live.plan_to_apply().filter(|_| job.declaration.kind == Kind::Act && !has_begun);
     let Some(plan) = plan else { return Ok(()) };
     let targets = resolve_targets(job, run)
-        .map_err(|why| JobError::Conflict(plan.stale_message(&why.to_string())))?;
-    plan.check_unchanged(&PlanFingerprint::of_targets(&targets)).map_err(JobError::Conflict)
+        .map_err(|why| JobError::Conflict(plan.stale_plan_message(&why.to_string())))?;
+    plan.check_unchanged(&PlanFingerprint::from_job_targets(&targets)).map_err(JobError::Conflict)
 }

@@ -47,8 +47,8 @@ pub mod templates;
 mod users;
 
 pub use catalogue::{
-    JOBS, available_jobs, declared_rights, find_available_job, find_job, find_job_or_internal,
-    find_live_job, rights_with_permit_scope,
+    JOBS, available_jobs, declared_rights, definition_for_scheduled_job, find_available_job,
+    find_job, find_job_or_internal, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
 pub use environment_traits::{CommandRequest, World};
@@ -58,8 +58,8 @@ pub use files::file_put::FILE_UPLOAD;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};
-pub use job_execution::run_job_to_result;
-pub use users::api_tokens::changes_credentials;
+pub use job_execution::run_job_to_plan;
+pub use users::api_tokens::job_creates_credentials;
 pub use users::user_init::USER_INIT;
 
 #[cfg(test)]

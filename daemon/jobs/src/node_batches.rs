@@ -104,7 +104,7 @@ impl JobResultOnNode {
 }
 
 /// The last line of a failed program's log, unless the node has a reason of its own.
-pub(crate) fn last_words(record: &CommandRecord) -> Option<String> {
+pub(crate) fn failed_command_last_line(record: &CommandRecord) -> Option<String> {
     let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
     let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;
     Some(line.chars().filter(|c| !c.is_control()).take(LAST_LINE_CHARS_MAX).collect())

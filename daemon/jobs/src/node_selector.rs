@@ -46,7 +46,7 @@ pub(crate) fn nodes_from_selectors(
 }
 
 /// The targets of a job that acts on the nodes in the parameter `field`, or on all nodes.
-pub(crate) fn node_targets(
+pub(crate) fn job_targets_from_nodes(
     state: &State,
     params: &Params,
     field: &str,
@@ -65,8 +65,8 @@ pub(crate) fn active_node_targets(
     _: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
-    let mut targets = node_targets(state, params, "nodes")?;
-    targets.nodes.retain(|node| !is_suspended_in(state, *node));
+    let mut targets = job_targets_from_nodes(state, params, "nodes")?;
+    targets.nodes.retain(|node| !is_suspended_in_state(state, *node));
     Ok(targets)
 }
 
@@ -129,10 +129,10 @@ pub(crate) fn without_suspended(run: &Run, nodes: Vec<u32>) -> Result<Vec<u32>, 
 
 /// Whether the configuration says that a node is suspended.
 pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
-    is_suspended_in(&run.state(), node)
+    is_suspended_in_state(&run.state(), node)
 }
 
-pub(crate) fn is_suspended_in(state: &State, node: u32) -> bool {
+pub(crate) fn is_suspended_in_state(state: &State, node: u32) -> bool {
     let at = State::node_path(node).child("suspended");
     state.config.redacted_value(&at) == Some(Value::Bool(true))
 }

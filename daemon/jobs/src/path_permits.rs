@@ -2,7 +2,7 @@
 
 use crate::Run;
 use serde_json::Value;
-use tiebeam_core::device_action::JobPermitsAndDeviceAction;
+use tiebeam_core::device_action::JobPermitScope;
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::{ConfigPath, State};
@@ -21,11 +21,11 @@ pub(crate) const JOBS: [&str; 8] = [
 /// These jobs have no parameter `path`, and keep to the holder's paths by themselves.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
-fn paths_of(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
+fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
     permit.paths.iter().map(|path| ConfigPath::from_unchecked(path))
 }
 
-fn permits_for<'a>(
+fn caller_permits_for_job<'a>(
     job: &'a str,
     state: &'a State,
     caller: CallingUserAndTime<'a>,
@@ -40,16 +40,17 @@ pub(crate) fn covering_permits(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
-) -> JobPermitsAndDeviceAction {
+) -> JobPermitScope {
     let path = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let covers = |permit: &Permit| {
-        let has_path = paths_of(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
+        let has_path =
+            paths_of_permit(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
         (has_path || JOBS_WITHOUT_PATH.contains(&job))
             && (permit.reveal || params.get("reveal") != Some(&Value::Bool(true)))
     };
-    let covering = permits_for(job, state, caller).filter(|(_, permit)| covers(permit));
+    let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
     let permits = covering.map(|(id, _)| *id).collect();
-    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
+    JobPermitScope { permits, ..JobPermitScope::default() }
 }
 
 /// The outermost paths to which the job is confined. `None` for an administrator.
@@ -58,15 +59,17 @@ pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
     if state.may_issue_permits(run.caller()) {
         return None;
     }
-    let permits = permits_for(job, &state, run.principal());
-    let paths = permits.flat_map(|(_, permit)| paths_of(permit)).collect();
+    let permits = caller_permits_for_job(job, &state, run.caller_and_time());
+    let paths = permits.flat_map(|(_, permit)| paths_of_permit(permit)).collect();
     Some(crate::app_section_writes::outermost_paths(paths))
 }
 
 /// Whether the caller could read the secret at this path.
-pub(crate) fn may_reveal(run: &Run, at: &ConfigPath) -> bool {
+pub(crate) fn may_reveal_secret(run: &Run, at: &ConfigPath) -> bool {
     let state = run.state();
-    let reveals = |permit: &Permit| permit.reveal && paths_of(permit).any(|own| own.covers(at));
+    let reveals =
+        |permit: &Permit| permit.reveal && paths_of_permit(permit).any(|own| own.covers(at));
     state.may_issue_permits(run.caller())
-        || permits_for("config_get", &state, run.principal()).any(|(_, permit)| reveals(permit))
+        || caller_permits_for_job("config_get", &state, run.caller_and_time())
+            .any(|(_, permit)| reveals(permit))
 }

@@ -28,7 +28,7 @@ const NODES: Param = Param::optional(
     "which of the plug-in's nodes: an id, a name, `label=value`, `group:g`, or a list of these",
 );
 
-fn declare_param(param: &'static PluginParam) -> Param {
+fn build_param_declaration(param: &'static PluginParam) -> Param {
     let kind = match param.kind {
         PluginParamType::Line => ParamType::Line,
         PluginParamType::Text => ParamType::Text,
@@ -49,9 +49,9 @@ fn declare_param(param: &'static PluginParam) -> Param {
     }
 }
 
-fn declare_job(job: &'static InstalledPluginJob) -> Job {
+fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     let spec = &job.spec;
-    let mut params = Vec::from_iter(spec.params.iter().map(declare_param).chain([NODES]));
+    let mut params = Vec::from_iter(spec.params.iter().map(build_param_declaration).chain([NODES]));
     if !spec.runs_once() {
         params.extend([node_batches::BATCH, node_batches::STOP_AFTER_FAILURES]);
     }
@@ -87,32 +87,33 @@ fn declare_job(job: &'static InstalledPluginJob) -> Job {
     Job { declaration, run: |_| Box::pin(async { Err(JobError::failed("it has no function")) }) }
 }
 
-fn declare_jobs(name: &str, entry: PluginEntry) -> &'static [Job] {
+fn build_job_definitions(name: &str, entry: PluginEntry) -> &'static [Job] {
     let PluginEntry { version, sha256, bytes, jobs, .. } = entry;
     let plugin = PluginVersion { name: name.to_owned(), version, sha256 };
     let declare = |(name, spec)| {
         let job = InstalledPluginJob { plugin: plugin.clone(), archive_bytes: bytes, name, spec };
-        declare_job(Box::leak(Box::new(job)))
+        build_job_definition(Box::leak(Box::new(job)))
     };
     Vec::from_iter(jobs.into_iter().map(declare)).leak()
 }
 
 /// The jobs of a plug-in. There are none if it is not installed.
-pub(crate) fn jobs_of(config: &ConfigTree, plugin: &str) -> &'static [Job] {
+pub(crate) fn jobs_of_plugin(config: &ConfigTree, plugin: &str) -> &'static [Job] {
     let Some(archive) = plugins::plugin_archive(config, plugin) else { return &[] };
     let mut known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
-    let declare = || plugins::plugin_entry(config, plugin).map(|entry| declare_jobs(plugin, entry));
+    let declare =
+        || plugins::plugin_entry(config, plugin).map(|entry| build_job_definitions(plugin, entry));
     known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
 }
 
 /// Warns of the jobs with which another group can change what a template writes into its files.
-pub(crate) fn warn_of_template_writers<'a>(
+pub(crate) fn warn_if_plugin_feeds_template<'a>(
     run: &Run,
     plugin: &str,
     jobs: impl Iterator<Item = (&'a String, &'a PluginJob)>,
     (name, template): (&str, &Template),
 ) {
-    if !template.reads_path(&tiebeam_core::config_path::path(&["app", plugin])) {
+    if !template.depends_on_path(&tiebeam_core::config_path::path(&["app", plugin])) {
         return;
     }
     for (job, spec) in
@@ -127,12 +128,15 @@ pub(crate) fn warn_of_template_writers<'a>(
 }
 
 /// The job of a version that this process has seen, even if it is no longer installed.
-pub(crate) fn find_job_of_version(version: &PluginVersion, name: &str) -> Option<&'static Job> {
+pub(crate) fn find_job_by_plugin_version(
+    version: &PluginVersion,
+    name: &str,
+) -> Option<&'static Job> {
     let known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
     known.get(&version.sha256)?.iter().find(|job| job.declaration.name == name)
 }
 
 pub(crate) fn find_plugin_job(config: &ConfigTree, name: &str) -> Option<&'static Job> {
     let (plugin, _) = name.split_once('_')?;
-    jobs_of(config, plugin).iter().find(|job| job.declaration.name == name)
+    jobs_of_plugin(config, plugin).iter().find(|job| job.declaration.name == name)
 }

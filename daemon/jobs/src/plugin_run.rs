@@ -1,12 +1,14 @@
 //! Runs a job of a plug-in: one command on each of its nodes, or on the first that is online.
 
-use crate::app_section_writes::{apply_patch, refuse_reserved_key, secret_paths};
+use crate::app_section_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
 use crate::environment_traits::PluginCommand;
-use crate::node_batches::{JobResultOnNode, RollingNodeBatchLimits, last_words, run_in_batches};
+use crate::node_batches::{
+    JobResultOnNode, RollingNodeBatchLimits, failed_command_last_line, run_in_batches,
+};
 use crate::node_selector::{self, format_nodes};
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::bucket_files::FileContent;
+use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
@@ -15,7 +17,7 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::plugin::{PluginJobKind, ProgramResult};
 
 /// The declared nodes that the caller has chosen, with the suspended ones.
-fn chosen_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobError> {
+fn selected_plugin_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobError> {
     let selectors = json!(job.spec.node_selectors());
     let declared = node_selector::nodes_from_selectors(run, "nodes", &selectors)
         .map_err(|why| JobError::failed(format!("the plug-in's {why}")))?;
@@ -29,12 +31,16 @@ fn chosen_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobErro
 }
 
 /// The targets that a saved plan binds. A job that runs once may run on any of these nodes.
-pub(crate) fn targets(run: &Run, job: &InstalledPluginJob) -> Result<JobTargets, JobError> {
-    let nodes = chosen_nodes(run, job)?.into_iter();
+pub(crate) fn plugin_job_targets(
+    run: &Run,
+    job: &InstalledPluginJob,
+) -> Result<JobTargets, JobError> {
+    let nodes = selected_plugin_nodes(run, job)?.into_iter();
     let active = nodes.filter(|node| !node_selector::is_suspended(run, *node));
     let state = run.state();
-    let targets = JobTargets::from_nodes(active).using(&state, &[SECTION, &job.plugin.name]);
-    Ok(targets.using(&state, &["app", &job.plugin.name]))
+    let targets =
+        JobTargets::from_nodes(active).with_config_dependency(&state, &[SECTION, &job.plugin.name]);
+    Ok(targets.with_config_dependency(&state, &["app", &job.plugin.name]))
 }
 
 fn build_request(
@@ -55,7 +61,7 @@ fn build_request(
     let secrets = spec.params.iter().filter(|param| param.secret);
     let command = PluginCommand {
         plugin: job.plugin.name.clone(),
-        archive: FileContent { sha256: job.plugin.sha256, bytes: job.archive_bytes },
+        archive: FileDigestAndSize { sha256: job.plugin.sha256, bytes: job.archive_bytes },
         input: input.as_object().cloned().unwrap_or_default(),
         secret_params: secrets.map(|param| param.name.clone()).collect(),
         writes: if dry_run { Vec::new() } else { spec.writes.clone() },
@@ -64,7 +70,7 @@ fn build_request(
         processes: spec.processes,
     };
     Ok(CommandRequest {
-        argv: job.arguments(run.params())?,
+        argv: job.build_command_line(run.params())?,
         timeout_s: spec.timeout_s,
         plugin: Some(Box::new(command)),
         ..CommandRequest::default()
@@ -82,7 +88,7 @@ async fn run_on_node(
     let ended = run.run_command(CommandRequest { key: key.clone(), node, ..request }).await;
     let mut end = JobResultOnNode::from_result(&ended);
     let Ok(record) = ended else { return (end, None) };
-    let mut written = match run.world().program_result(&key).await {
+    let mut written = match run.world().command_program_result(&key).await {
         Ok(written) => written,
         Err(why) => return (end.into_failure(why.to_string()), None),
     };
@@ -90,7 +96,7 @@ async fn run_on_node(
     for warning in written.warnings.iter().chain(remark) {
         run.warn(format!("node {node}: {warning}"));
     }
-    if let Some(line) = last_words(&record) {
+    if let Some(line) = failed_command_last_line(&record) {
         end.error = format!("{}: {line}", end.error);
     }
     if record.result == "timeout" {
@@ -109,7 +115,7 @@ async fn run_on_node(
 fn merge_into_config(run: &Run, plugin: &str, written: ProgramResult) -> Result<(), JobError> {
     let Some(patch) = written.merge.filter(|patch| !patch.is_empty()) else { return Ok(()) };
     let patch = Value::Object(patch);
-    refuse_reserved_key(&patch)?;
+    refuse_sealed_secret_key(&patch)?;
     let root = path(&["app", plugin]);
     let marked = secret_paths(&run.config(), &root, &patch);
     for keys in &written.secret_paths {
@@ -123,13 +129,13 @@ fn merge_into_config(run: &Run, plugin: &str, written: ProgramResult) -> Result<
     apply_patch(run, &root, &patch, false)
 }
 
-async fn run_once(
+async fn run_on_first_online_node(
     run: &Run,
     job: &InstalledPluginJob,
     request: CommandRequest,
 ) -> Result<Value, JobError> {
     let first_online = async {
-        let nodes = node_selector::without_suspended(run, chosen_nodes(run, job)?)?;
+        let nodes = node_selector::without_suspended(run, selected_plugin_nodes(run, job)?)?;
         let is_online = |node: &&u32| run.cluster().node_state(**node) == MemberLiveness::Online;
         let offline = || format!("{} offline", node_selector::format_nodes_with_verb(&nodes));
         nodes.iter().find(is_online).copied().ok_or_else(|| JobError::NotRun(offline()))
@@ -152,9 +158,9 @@ pub(crate) async fn run_plugin_job(
 ) -> Result<Value, JobError> {
     let request = build_request(run, job, dry_run)?;
     if job.spec.runs_once() {
-        return run_once(run, job, request).await;
+        return run_on_first_online_node(run, job, request).await;
     }
-    let nodes = node_selector::without_suspended(run, chosen_nodes(run, job)?)?;
+    let nodes = node_selector::without_suspended(run, selected_plugin_nodes(run, job)?)?;
     let each = |node: u32| {
         let ended = run_on_node(run.clone(), request.clone(), node);
         Box::pin(async move { ended.await.0 }) as _

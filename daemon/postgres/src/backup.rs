@@ -1,20 +1,20 @@
 //! Backs a running primary up, and removes backups from a store.
 
 use crate::backup_listing::list_backups;
-use crate::cannot;
+use crate::format_path_error;
 use crate::instance_directory::SOCKETS;
-use crate::pgbackrest::{PgBackRest, last_error, run_pgbackrest};
-use crate::programs::{PostgresPrograms, run_to_end};
-use crate::psql_session::local_psql;
+use crate::pgbackrest::{PgBackRest, parse_last_error, run_pgbackrest};
+use crate::programs::{PostgresPrograms, run_checked_for_stdout};
+use crate::psql_session::local_psql_command;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup};
-use tiebeam_databases::backup_requests::{BackupOptions, LocalInstance};
+use tiebeam_databases::backup_requests::{BackupOptions, LocalPostgresInstance};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 use tiebeam_databases::wal_archive::WalSegment;
 
 /// The file in an instance's directory with the percentage that the running backup has copied.
@@ -26,7 +26,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The primary on this node.
-pub(crate) struct LocalPrimary {
+pub(crate) struct LocalPostgresPrimary {
     root: PathBuf,
     sockets: PathBuf,
     port: u16,
@@ -34,21 +34,21 @@ pub(crate) struct LocalPrimary {
 }
 
 /// A commit that a standby has acknowledged, if commits wait for one.
-struct AcknowledgedCommit {
+struct BackupMarkerCommit {
     time_us: i64,
     /// The name of the segment that holds it.
     segment: String,
 }
 
-impl LocalPrimary {
+impl LocalPostgresPrimary {
     pub(crate) fn find(
         settings: &DatabaseNodeSettings,
         (disk, volume): (&Path, &str),
-        instance: &LocalInstance,
-    ) -> Result<LocalPrimary, String> {
+        instance: &LocalPostgresInstance,
+    ) -> Result<LocalPostgresPrimary, String> {
         let root = disk.join(volume).join(&instance.directory);
-        Ok(LocalPrimary {
-            root: root.canonicalize().map_err(cannot("find", &root))?,
+        Ok(LocalPostgresPrimary {
+            root: root.canonicalize().map_err(format_path_error("find", &root))?,
             sockets: disk.join(SOCKETS),
             port: instance.port,
             programs: PostgresPrograms::find(settings, instance.version)?,
@@ -56,7 +56,7 @@ impl LocalPrimary {
     }
 
     fn pgbackrest_command(&self, pgbackrest: &PgBackRest, verb: &str, archive: &str) -> Command {
-        let mut command = pgbackrest.archive_command(verb, archive);
+        let mut command = pgbackrest.stanza_command(verb, archive);
         command.arg(format!("--pg1-path={}", self.root.join("data").display()));
         command.arg(format!("--pg1-socket-path={}", self.sockets.display()));
         command.args([format!("--pg1-port={}", self.port), format!("--pg1-user={SUPERUSER_ROLE}")]);
@@ -64,18 +64,18 @@ impl LocalPrimary {
     }
 
     /// Commits, and closes the commit's segment so that it is archived now.
-    fn commit_marker(&self) -> Result<AcknowledgedCommit, String> {
+    fn commit_and_switch_wal(&self) -> Result<BackupMarkerCommit, String> {
         let statements = format!(
             "SET synchronous_commit = on;\n{MARKER_COMMIT} \\gset\n\
              SELECT (extract(epoch FROM now()) * 1e6)::bigint, pg_walfile_name(pg_switch_wal());\n"
         );
-        let mut psql = local_psql(&self.programs, &self.sockets, self.port);
+        let mut psql = local_psql_command(&self.programs, &self.sockets, self.port);
         let (sender, receiver) = std::sync::mpsc::channel();
-        std::thread::spawn(move || sender.send(run_to_end(&mut psql, &statements)));
+        std::thread::spawn(move || sender.send(run_checked_for_stdout(&mut psql, &statements)));
         let printed = receiver.recv_timeout(COMMIT_TIMEOUT);
         let printed = printed.map_err(|_| "no standby acknowledges a commit")??;
         let parse = |(time_us, segment): (&str, &str)| {
-            Some(AcknowledgedCommit { time_us: time_us.parse().ok()?, segment: segment.to_owned() })
+            Some(BackupMarkerCommit { time_us: time_us.parse().ok()?, segment: segment.to_owned() })
         };
         printed.trim().split_once('|').and_then(parse).ok_or_else(|| format!("psql: {printed}"))
     }
@@ -92,11 +92,11 @@ impl LocalPrimary {
         Ok(())
     }
 
-    pub(crate) fn archive_commit(&self) -> Result<(), String> {
-        self.wait_until_archived(&self.commit_marker()?.segment)
+    pub(crate) fn archive_current_wal(&self) -> Result<(), String> {
+        self.wait_until_archived(&self.commit_and_switch_wal()?.segment)
     }
 
-    pub(crate) fn create_archive(
+    pub(crate) fn create_stanza(
         &self,
         pgbackrest: &PgBackRest,
         archive: &str,
@@ -106,16 +106,16 @@ impl LocalPrimary {
     }
 
     /// Runs the backup, and keeps its percentage in [`PROGRESS_FILE`].
-    fn run_with_progress(&self, command: &mut Command) -> Result<(), String> {
+    fn run_backup_with_progress(&self, command: &mut Command) -> Result<(), String> {
         let progress = self.root.join(PROGRESS_FILE);
         let mut percent = String::new();
         let mut notes = String::new();
         let _ = std::fs::remove_file(&progress);
         command.arg("--log-level-stderr=detail").stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(cannot("run", "pgbackrest".as_ref()))?;
+        let mut child = command.spawn().map_err(format_path_error("run", "pgbackrest".as_ref()))?;
         let output = child.stderr.take().map(|output| BufReader::new(output).lines());
         for line in output.into_iter().flatten().map_while(Result::ok) {
-            match copied_percent(&line) {
+            match parse_progress_percent(&line) {
                 Some(newer) if newer != percent => {
                     newer.clone_into(&mut percent);
                     // The backup goes on if its progress cannot be shown.
@@ -125,14 +125,15 @@ impl LocalPrimary {
                 _ => {}
             }
         }
-        let status = child.wait().map_err(cannot("wait for", "pgbackrest".as_ref()))?;
+        let status = child.wait().map_err(format_path_error("wait for", "pgbackrest".as_ref()))?;
         let _ = std::fs::remove_file(&progress);
         if status.success() {
             return Ok(());
         }
-        let error = last_error(&notes).unwrap_or_else(|| status.to_string());
+        let error = parse_last_error(&notes).unwrap_or_else(|| status.to_string());
         // The cause of WAL that does not arrive is only in the server's log.
-        let logged = || last_error(&crate::server_log::newest_lines(&self.root.join("log")));
+        let logged =
+            || parse_last_error(&crate::server_log::read_newest_log_tail(&self.root.join("log")));
         match error.contains("was not archived").then(logged).flatten() {
             Some(cause) => Err(format!("pgBackRest: {error}: {cause}")),
             None => Err(format!("pgBackRest: {error}")),
@@ -146,7 +147,8 @@ impl LocalPrimary {
         options: &BackupOptions,
     ) -> Result<StoredBackup, String> {
         let archive = &options.archive;
-        let level = list_backups(pgbackrest)?.possible_level(archive, options.level, options.now_s);
+        let level =
+            list_backups(pgbackrest)?.next_backup_level(archive, options.level, options.now_s);
         let kind = match level {
             0 => "--type=full",
             1 => "--type=diff",
@@ -161,10 +163,10 @@ impl LocalPrimary {
         notes.extend(options.expires_s.map(|time| format!("expires_s={time}")));
         let mut command = self.pgbackrest_command(pgbackrest, "backup", archive);
         command.args([kind, "--start-fast", "--no-expire-auto", "--no-resume"]);
-        self.run_with_progress(
+        self.run_backup_with_progress(
             command.args(notes.iter().map(|note| format!("--annotation={note}"))),
         )?;
-        let commit = self.commit_marker()?;
+        let commit = self.commit_and_switch_wal()?;
         if WalSegment::from_name(&commit.segment).is_none_or(|own| own.timeline != options.epoch) {
             return Err("the database has elected a primary during the backup".to_owned());
         }
@@ -172,7 +174,7 @@ impl LocalPrimary {
         let is_new = |one: &&mut StoredBackup| one.archive == *archive && one.bid == options.bid;
         let backup = listing.backups.iter_mut().find(is_new);
         let backup = backup.ok_or("the store does not list the new backup")?;
-        annotate(
+        set_backup_annotation(
             pgbackrest,
             (archive, &backup.label),
             &format!("confirmed_us={}", commit.time_us),
@@ -180,7 +182,7 @@ impl LocalPrimary {
         backup.confirmed_us = Some(commit.time_us);
         let backup = backup.clone();
         let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for old in listing.removable(&options.database_id, options.now_s) {
+        for old in listing.removable_backups(&options.database_id, options.now_s) {
             expired.entry(&old.archive).or_default().push(old.label.clone());
         }
         for (archive, labels) in expired {
@@ -193,19 +195,19 @@ impl LocalPrimary {
 }
 
 /// The whole percent in a line such as `backup file … (16MB, 45.12%) checksum …`.
-fn copied_percent(line: &str) -> Option<&str> {
+fn parse_progress_percent(line: &str) -> Option<&str> {
     let (before, _) = line.rsplit_once("%)")?;
     let (percent, _) = before.rsplit(' ').next()?.split_once('.')?;
     percent.bytes().all(|byte| byte.is_ascii_digit()).then_some(percent)
 }
 
 /// Sets one annotation, given as `key=value`.
-pub(crate) fn annotate(
+pub(crate) fn set_backup_annotation(
     pgbackrest: &PgBackRest,
     (archive, label): (&str, &str),
     note: &str,
 ) -> Result<(), String> {
-    let mut command = pgbackrest.archive_command("annotate", archive);
+    let mut command = pgbackrest.stanza_command("annotate", archive);
     run_pgbackrest(command.args([format!("--set={label}"), format!("--annotation={note}")]))
         .map(drop)
 }
@@ -227,9 +229,9 @@ pub(crate) fn remove_backups(
         return Ok(());
     }
     if kept.is_empty() {
-        run_pgbackrest(&mut pgbackrest.archive_command("stop", archive))?;
+        run_pgbackrest(&mut pgbackrest.stanza_command("stop", archive))?;
         // `--force` skips the look at a server, which this archive no longer has.
-        let mut delete = pgbackrest.archive_command("stanza-delete", archive);
+        let mut delete = pgbackrest.stanza_command("stanza-delete", archive);
         return run_pgbackrest(delete.args(["--force", "--pg1-path=/nonexistent"])).map(drop);
     }
     // pgBackRest removes WAL only with a retention. This one keeps that of every full backup.
@@ -237,7 +239,7 @@ pub(crate) fn remove_backups(
     let mut full_count = kept.iter().chain(&removed).filter(is_full).count();
     for backup in removed.iter().rev() {
         full_count -= usize::from(is_full(&backup));
-        let mut expire = pgbackrest.archive_command("expire", archive);
+        let mut expire = pgbackrest.stanza_command("expire", archive);
         expire.args([
             format!("--set={}", backup.label),
             format!("--repo1-retention-archive={full_count}"),

@@ -7,16 +7,16 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Command;
-use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup, WalCoverage};
+use tiebeam_databases::backup_catalog::{BackupListing, BackupWalCoverage, StoredBackup};
 use tiebeam_databases::wal_archive::WalSegment;
 
 /// The status of an archive that cannot be read.
 const STATUS_ERROR: u32 = 99;
 
 #[derive(Deserialize)]
-struct StanzaInfo {
+struct PgBackRestStanzaInfo {
     name: String,
-    status: StanzaStatus,
+    status: PgBackRestStanzaStatus,
     #[serde(default)]
     backup: Vec<Value>,
     #[serde(default)]
@@ -26,11 +26,11 @@ struct StanzaInfo {
 }
 
 #[derive(Deserialize)]
-struct StanzaStatus {
+struct PgBackRestStanzaStatus {
     code: u32,
 }
 
-fn parse_backup(stanza: &StanzaInfo, info: &Value) -> Option<StoredBackup> {
+fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<StoredBackup> {
     let note = |key: &str| info["annotation"][key].as_str();
     let server = stanza.db.iter().find(|server| server["id"] == info["database"]["id"])?;
     Some(StoredBackup {
@@ -53,13 +53,13 @@ fn parse_backup(stanza: &StanzaInfo, info: &Value) -> Option<StoredBackup> {
 }
 
 /// The first line of an archive's error, without the name of its class.
-fn stanza_error(stanza: &StanzaInfo) -> String {
+fn stanza_error(stanza: &PgBackRestStanzaInfo) -> String {
     let message = stanza.repo.first().and_then(|repo| repo["status"]["message"].as_str());
     let first = message.unwrap_or_default().lines().next().unwrap_or_default();
     first.split_once("] ").map_or(first, |(_, text)| text).to_owned()
 }
 
-fn read_info(mut info: Command) -> Result<Vec<StanzaInfo>, String> {
+fn run_info_command(mut info: Command) -> Result<Vec<PgBackRestStanzaInfo>, String> {
     let printed = run_pgbackrest(info.args(["--output=json", "--io-timeout=10"]))?;
     serde_json::from_str(&printed)
         .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))
@@ -67,7 +67,7 @@ fn read_info(mut info: Command) -> Result<Vec<StanzaInfo>, String> {
 
 /// The number of backups in an archive, including those that Tiebeam has not made.
 pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<usize, String> {
-    match read_info(pgbackrest.archive_command("info", archive))?.first() {
+    match run_info_command(pgbackrest.stanza_command("info", archive))?.first() {
         Some(stanza) if stanza.status.code == STATUS_ERROR => Err(stanza_error(stanza)),
         stanza => Ok(stanza.map_or(0, |stanza| stanza.backup.len())),
     }
@@ -75,8 +75,8 @@ pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<us
 
 /// Lists the store. It fails if nothing in the store can be read.
 pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, String> {
-    pgbackrest.check_directory()?;
-    let stanzas = read_info(pgbackrest.command("info"))?;
+    pgbackrest.check_repository_directory()?;
+    let stanzas = run_info_command(pgbackrest.command("info"))?;
     let mut listing = BackupListing::default();
     for stanza in &stanzas {
         match stanza.status.code {
@@ -94,7 +94,10 @@ pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, Str
 }
 
 /// The time at which each segment of an archive was stored, by the segment's number.
-fn archived_segments(pgbackrest: &PgBackRest, archive: &str) -> Result<BTreeMap<u64, i64>, String> {
+fn list_archived_segments(
+    pgbackrest: &PgBackRest,
+    archive: &str,
+) -> Result<BTreeMap<u64, i64>, String> {
     let mut list = pgbackrest.command("repo-ls");
     list.args(["--recurse", "--output=json", "--io-timeout=10", &format!("archive/{archive}")]);
     let files: BTreeMap<String, Value> = serde_json::from_str(&run_pgbackrest(&mut list)?)
@@ -120,9 +123,10 @@ pub(crate) fn add_wal_coverage(
         if backups.is_empty() {
             continue;
         }
-        let segments = archived_segments(pgbackrest, archive)?;
+        let segments = list_archived_segments(pgbackrest, archive)?;
         for backup in backups {
-            backup.wal = Some(WalCoverage::after(backup.last_segment, &segments));
+            backup.wal =
+                Some(BackupWalCoverage::from_archived_segments(backup.last_segment, &segments));
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Reads an instance's control file: the state in which its server ended, and the limits that a
 //! standby must start with.
 
-use crate::programs::{PostgresPrograms, run_to_end};
+use crate::programs::{PostgresPrograms, run_checked_for_stdout};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -15,17 +15,26 @@ pub(crate) const LIMITS: [(&str, &str, &str); 4] = [
 ];
 
 /// The output of `pg_controldata`.
-pub(crate) struct ControlFile(String);
+pub(crate) struct PostgresControlFile(String);
 
 /// Whether `value` is above the configured value of a limit.
-fn exceeds(value: &str, name: &str, default: &str, parameters: &BTreeMap<String, String>) -> bool {
+fn exceeds_configured_limit(
+    value: &str,
+    name: &str,
+    default: &str,
+    parameters: &BTreeMap<String, String>,
+) -> bool {
     let configured = parameters.get(name).map_or(default, String::as_str);
     matches!([value, configured].map(str::parse::<u64>), [Ok(own), Ok(limit)] if own > limit)
 }
 
-impl ControlFile {
-    pub(crate) fn read(data: &Path, programs: &PostgresPrograms) -> Result<ControlFile, String> {
-        run_to_end(programs.command("pg_controldata").arg(data), "").map(ControlFile)
+impl PostgresControlFile {
+    pub(crate) fn read(
+        data: &Path,
+        programs: &PostgresPrograms,
+    ) -> Result<PostgresControlFile, String> {
+        run_checked_for_stdout(programs.command("pg_controldata").arg(data), "")
+            .map(PostgresControlFile)
     }
 
     fn field(&self, label: &str) -> Option<&str> {
@@ -42,22 +51,29 @@ impl ControlFile {
     }
 
     /// Options for the limits that are higher in this file than in `parameters`.
-    pub(crate) fn raised_limits(&self, parameters: &BTreeMap<String, String>) -> Vec<String> {
+    pub(crate) fn limit_override_options(
+        &self,
+        parameters: &BTreeMap<String, String>,
+    ) -> Vec<String> {
         let option = |(name, label, default)| {
             let stored = self.field(label)?;
-            exceeds(stored, name, default, parameters).then(|| format!("--{name}={stored}"))
+            exceeds_configured_limit(stored, name, default, parameters)
+                .then(|| format!("--{name}={stored}"))
         };
         LIMITS.into_iter().filter_map(option).collect()
     }
 }
 
-/// Whether the server's last start had an option of [`ControlFile::raised_limits`] that is still
+/// Whether the server's last start had an option of [`PostgresControlFile::limit_override_options`] that is still
 /// above `parameters`.
-pub(crate) fn has_raised_limits(data: &Path, parameters: &BTreeMap<String, String>) -> bool {
+pub(crate) fn started_with_limit_overrides(
+    data: &Path,
+    parameters: &BTreeMap<String, String>,
+) -> bool {
     let options = std::fs::read_to_string(data.join("postmaster.opts")).unwrap_or_default();
     LIMITS.into_iter().any(|(name, _, default)| {
         let prefix = format!("--{name}=");
         let value = options.split('"').find_map(|option| option.strip_prefix(&prefix));
-        value.is_some_and(|value| exceeds(value, name, default, parameters))
+        value.is_some_and(|value| exceeds_configured_limit(value, name, default, parameters))
     })
 }

@@ -4,16 +4,19 @@
 //! subtransactions, so it could never report. Crash recovery ends with a shutdown checkpoint, which
 //! closes all transactions. It writes only to the instance's own timeline.
 
-use crate::control_file::ControlFile;
-use crate::daemon_pipes::AgentDaemonPipes;
-use crate::instance_directory::InstanceDirectory;
+use crate::agent_stdio::AgentDaemonPipes;
+use crate::control_file::PostgresControlFile;
+use crate::instance_directory::PostgresInstanceDirectory;
 use crate::programs::PostgresPrograms;
 use crate::server_config;
 
 /// The states in `pg_controldata` of a server that was a primary when it ended uncleanly.
 const CRASHED_STATES: [&str; 3] = ["in production", "in crash recovery", "shutting down"];
 
-pub(crate) fn is_needed(directory: &InstanceDirectory, control: &ControlFile) -> bool {
+pub(crate) fn is_needed(
+    directory: &PostgresInstanceDirectory,
+    control: &PostgresControlFile,
+) -> bool {
     // A standby, and a fresh copy of a primary, can show the same states.
     let has_file = |name: &&str| directory.data.join(name).exists();
     !["standby.signal", "backup_label"].iter().any(has_file)
@@ -23,7 +26,7 @@ pub(crate) fn is_needed(directory: &InstanceDirectory, control: &ControlFile) ->
 /// Runs the stopped server once without any connection. If that fails, the start as a standby
 /// replays the WAL, and shows the error if there is one.
 pub(crate) fn run(
-    directory: &InstanceDirectory,
+    directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,
     pipes: &mut AgentDaemonPipes,
 ) {
@@ -35,6 +38,6 @@ pub(crate) fn run(
     command.args([&format!("--wal_keep_size={}", i32::MAX), "postgres"]);
     let Ok(mut server) = command.spawn() else { return };
     while matches!(server.try_wait(), Ok(None)) {
-        pipes.pause();
+        pipes.wait_with_heartbeat();
     }
 }

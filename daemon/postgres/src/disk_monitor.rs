@@ -34,7 +34,7 @@ fn check_disk(directory: &Path) -> DiskCheckResult {
     // A full disk is reported by its free space, and does not make the instance fail.
     let error = synced.err().filter(|error| error.kind() != ErrorKind::StorageFull);
     DiskCheckResult {
-        error: error.map(crate::cannot("sync", &path)),
+        error: error.map(crate::format_path_error("sync", &path)),
         free_and_total: free_and_total_bytes(directory),
         checked: Instant::now(),
     }
@@ -66,7 +66,7 @@ impl InstanceDiskMonitor {
         latest.error.or(is_hung.then(|| "the disk has not answered for 15 s".to_owned()))
     }
 
-    pub(crate) fn free_and_total(&self) -> Option<[u64; 2]> {
+    pub(crate) fn latest_disk_space(&self) -> Option<[u64; 2]> {
         self.latest().free_and_total
     }
 }

@@ -1,14 +1,14 @@
 //! The directory of one instance: its layout, its lock, its metadata and its obsolete data.
 
-use crate::cannot;
+use crate::format_path_error;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_rules::InstanceMetadata;
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::agent_rules::PostgresDataMetadata;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 use tiebeamd_store::durable_file;
 
 /// The directory on a disk that holds the servers' unix sockets.
@@ -19,7 +19,7 @@ const SET_ASIDE_FOR_S: i64 = 7 * 86_400;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The locked directory of an instance.
-pub(crate) struct InstanceDirectory {
+pub(crate) struct PostgresInstanceDirectory {
     pub root: PathBuf,
     pub data: PathBuf,
     pub logs: PathBuf,
@@ -40,7 +40,9 @@ pub(crate) fn disk_path(settings: &DatabaseNodeSettings, disk: &str) -> Result<P
 
 pub(crate) fn remove_tree(path: &Path) -> Result<(), String> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot("remove", path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format_path_error("remove", path)(error))
+        }
         _ => Ok(()),
     }
 }
@@ -48,7 +50,7 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), String> {
 /// Takes the lock, and kills its holder with that holder's children. PostgreSQL is not among them.
 fn take_over_lock(path: &Path) -> Result<File, String> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
-    let mut file = file.map_err(cannot("open", path))?;
+    let mut file = file.map_err(format_path_error("open", path))?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while file.try_lock().is_err() {
         // A member of the holder's process group is alive, so the group's id was not reused.
@@ -63,19 +65,23 @@ fn take_over_lock(path: &Path) -> Result<File, String> {
     }
     // The fixed width overwrites the old id in place, which works on a full disk.
     let line = format!("{:10}\n", std::process::id());
-    file.write_all(line.as_bytes()).map_err(cannot("write", path))?;
+    file.write_all(line.as_bytes()).map_err(format_path_error("write", path))?;
     Ok(file)
 }
 
-impl InstanceDirectory {
+impl PostgresInstanceDirectory {
     /// Creates the directory if its volume exists, and takes it over from any other agent.
-    pub(crate) fn lock(disk: &Path, volume: &str, name: &str) -> Result<InstanceDirectory, String> {
-        InstanceDirectory::open(disk, volume, name, "agent.lock")
+    pub(crate) fn lock(
+        disk: &Path,
+        volume: &str,
+        name: &str,
+    ) -> Result<PostgresInstanceDirectory, String> {
+        PostgresInstanceDirectory::open(disk, volume, name, "agent.lock")
     }
 
     /// Like [`Self::lock`], for creating a seed directory while the agent runs on.
-    pub(crate) fn lock_for_seed(disk: &Path, volume: &str, name: &str) -> Result<Self, String> {
-        InstanceDirectory::open(disk, volume, name, "seed.lock")
+    pub(crate) fn lock_for_staging(disk: &Path, volume: &str, name: &str) -> Result<Self, String> {
+        PostgresInstanceDirectory::open(disk, volume, name, "seed.lock")
     }
 
     fn open(disk: &Path, volume: &str, name: &str, lock_file: &str) -> Result<Self, String> {
@@ -91,11 +97,12 @@ impl InstanceDirectory {
         let root = volume.join(name);
         let logs = root.join("log");
         for directory in [&root, &logs] {
-            durable_file::ensure_dir(directory, 0o700).map_err(cannot("create", directory))?;
+            durable_file::ensure_dir(directory, 0o700)
+                .map_err(format_path_error("create", directory))?;
         }
         let lock = take_over_lock(&root.join(lock_file))?;
         let sockets = disk.join(SOCKETS);
-        Ok(InstanceDirectory { data: root.join("data"), root, logs, sockets, lock })
+        Ok(PostgresInstanceDirectory { data: root.join("data"), root, logs, sockets, lock })
     }
 
     pub(crate) fn has_data(&self) -> bool {
@@ -109,7 +116,7 @@ impl InstanceDirectory {
 
     /// Lets `build` fill a new data directory, and makes that the job's seed. After an error
     /// nothing is left of it.
-    pub(crate) fn build_seed<T>(
+    pub(crate) fn build_staged_data<T>(
         &self,
         job: &str,
         build: impl FnOnce(&Path) -> Result<T, String>,
@@ -117,35 +124,38 @@ impl InstanceDirectory {
         let new = self.root.join("seed.new");
         remove_tree(&new)?;
         let built = build(&new).inspect_err(|_| drop(remove_tree(&new)))?;
-        self.rename(&new, &self.seed(job))?;
+        self.rename(&new, &self.staged_data_path(job))?;
         Ok(built)
     }
 
     /// The data directory that this job created, until the agent moves it into place.
-    pub(crate) fn seed(&self, job: &str) -> PathBuf {
+    pub(crate) fn staged_data_path(&self, job: &str) -> PathBuf {
         self.root.join(format!("seed-{job}"))
     }
 
     /// A missing file gives the default, by which any data is of another history.
-    pub(crate) fn read_metadata(&self) -> Result<InstanceMetadata, String> {
+    pub(crate) fn read_metadata(&self) -> Result<PostgresDataMetadata, String> {
         let path = self.root.join(METADATA);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(cannot("read", &path)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(InstanceMetadata::default()),
-            Err(error) => Err(cannot("read", &path)(error)),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(format_path_error("read", &path)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Ok(PostgresDataMetadata::default())
+            }
+            Err(error) => Err(format_path_error("read", &path)(error)),
         }
     }
 
-    pub(crate) fn write_metadata(&self, metadata: &InstanceMetadata) -> Result<(), String> {
+    pub(crate) fn write_metadata(&self, metadata: &PostgresDataMetadata) -> Result<(), String> {
         let path = self.root.join(METADATA);
-        let bytes = serde_json::to_vec(metadata).map_err(cannot("encode", &path))?;
-        durable_file::replace_atomically(&path, &bytes, 0o600).map_err(cannot("write", &path))
+        let bytes = serde_json::to_vec(metadata).map_err(format_path_error("encode", &path))?;
+        durable_file::replace_atomically(&path, &bytes, 0o600)
+            .map_err(format_path_error("write", &path))
     }
 
     /// Renames an entry of this directory durably.
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), String> {
-        fs::rename(from, to).map_err(cannot("rename", from))?;
-        durable_file::sync_folder(&self.root).map_err(cannot("sync", &self.root))
+        fs::rename(from, to).map_err(format_path_error("rename", from))?;
+        durable_file::sync_folder(&self.root).map_err(format_path_error("sync", &self.root))
     }
 
     pub(crate) fn set_data_aside(&self) -> Result<(), String> {
@@ -158,7 +168,7 @@ impl InstanceDirectory {
     }
 
     /// The directories with obsolete data, each with whether its time is up.
-    pub(crate) fn set_aside_directories(&self) -> Vec<(PathBuf, bool)> {
+    pub(crate) fn list_obsolete_directories(&self) -> Vec<(PathBuf, bool)> {
         let now_s = crate::server_log::unix_time_us() / 1_000_000;
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
         let with_expiry = |entry: fs::DirEntry| {

@@ -6,18 +6,19 @@
 //! and no cluster key. Errors are returned as text for the operator.
 
 mod agent;
+mod agent_stdio;
 mod backup;
 mod backup_listing;
 mod control_file;
+mod copy_from_primary;
 mod crash_recovery;
 mod create_instance;
-mod daemon_pipes;
 mod disk_monitor;
 mod instance_directory;
+mod job_request_handler;
 mod major_upgrade;
 mod parameter_checks;
 mod pgbackrest;
-mod primary_connection;
 pub mod programs;
 mod psql_session;
 mod restore;
@@ -26,14 +27,13 @@ mod server_log;
 mod server_process;
 mod system_user;
 mod timeline_files;
-mod volume_requests;
 mod wal_archiver;
 
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
 use tiebeam_databases::backup_requests::BackupStore;
-use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
+use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 
 /// The first argument of `tiebeamd` that selects this program.
 pub const SUBCOMMAND: &str = "postgres";
@@ -42,7 +42,7 @@ pub const REQUEST: &str = "request";
 
 /// The standard input of the mode [`REQUEST`].
 #[derive(Serialize, Deserialize)]
-pub struct VolumeRequestInput {
+pub struct PostgresHelperInput {
     pub settings: DatabaseNodeSettings,
     /// The address on which the node's instances listen.
     pub listen: std::net::IpAddr,
@@ -53,7 +53,7 @@ pub struct VolumeRequestInput {
 }
 
 /// Returns a closure that describes a failed operation on a path.
-fn cannot<E: std::error::Error>(verb: &str, path: &Path) -> impl FnOnce(E) -> String {
+fn format_path_error<E: std::error::Error>(verb: &str, path: &Path) -> impl FnOnce(E) -> String {
     move |error| {
         format!("cannot {verb} {}: {}", path.display(), tiebeam_proto::report::chain(&error))
     }
@@ -68,7 +68,7 @@ pub fn main() -> ExitCode {
     let _ = std::env::set_current_dir("/");
     let result = match std::env::args().nth(2).as_deref() {
         Some(AGENT) => agent::run_agent(),
-        Some(REQUEST) => volume_requests::run_request(),
+        Some(REQUEST) => job_request_handler::run_request(),
         _ => Err("only the daemon starts this program".to_owned()),
     };
     match result {

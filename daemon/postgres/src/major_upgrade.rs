@@ -2,35 +2,35 @@
 //!
 //! The old data directory stays usable, whether or not the upgrade succeeds.
 
-use crate::control_file::ControlFile;
+use crate::control_file::PostgresControlFile;
 use crate::create_instance::initdb;
-use crate::instance_directory::InstanceDirectory;
-use crate::programs::{PostgresPrograms, run_for_output, shell_word};
-use crate::{cannot, server_config};
+use crate::instance_directory::PostgresInstanceDirectory;
+use crate::programs::{PostgresPrograms, run_and_capture, shell_quote_path};
+use crate::{format_path_error, server_config};
 use std::fs;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::backup_requests::{UpgradeCheck, UpgradeOptions};
+use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 /// The port in the name of the new server's socket, which lies in a private directory.
 const NEW_SERVER_PORT: &str = "1023";
 
-pub(crate) struct MajorUpgrade<'a> {
-    options: &'a UpgradeOptions,
+pub(crate) struct PostgresMajorUpgrade<'a> {
+    options: &'a PgUpgradeOptions,
     /// The instance's directory.
     root: PathBuf,
     old_programs: PostgresPrograms,
     new_programs: PostgresPrograms,
 }
 
-impl<'a> MajorUpgrade<'a> {
+impl<'a> PostgresMajorUpgrade<'a> {
     pub(crate) fn new(
         settings: &DatabaseNodeSettings,
         volume: &Path,
-        options: &'a UpgradeOptions,
-    ) -> Result<MajorUpgrade<'a>, String> {
-        Ok(MajorUpgrade {
+        options: &'a PgUpgradeOptions,
+    ) -> Result<PostgresMajorUpgrade<'a>, String> {
+        Ok(PostgresMajorUpgrade {
             options,
             root: volume.join(&options.instance.directory),
             old_programs: PostgresPrograms::find(settings, options.instance.version)?,
@@ -39,33 +39,35 @@ impl<'a> MajorUpgrade<'a> {
     }
 
     /// Checks the data of a primary, which may be running.
-    pub(crate) fn check(&self) -> Result<UpgradeCheck, String> {
+    pub(crate) fn check(&self) -> Result<PgUpgradeCheckResult, String> {
         let version = fs::read_to_string(self.root.join("data/PG_VERSION")).unwrap_or_default();
         if version.trim().parse() == Ok(self.options.seed.version) {
             let last_line = "The data has this version already".to_owned();
-            return Ok(UpgradeCheck { needed_bytes: 0, last_line, is_upgraded: true });
+            return Ok(PgUpgradeCheckResult { needed_bytes: 0, last_line, is_upgraded: true });
         }
-        let scratch = tempfile::tempdir_in(&self.root).map_err(cannot("write to", &self.root))?;
+        let scratch =
+            tempfile::tempdir_in(&self.root).map_err(format_path_error("write to", &self.root))?;
         let last_line = self.run_pg_upgrade(&scratch.path().join("data"), &["--check"])?;
-        let needed_bytes = tree_bytes(&self.root.join("data/base"));
-        Ok(UpgradeCheck { needed_bytes, last_line, is_upgraded: false })
+        let needed_bytes = directory_size_bytes(&self.root.join("data/base"));
+        Ok(PgUpgradeCheckResult { needed_bytes, last_line, is_upgraded: false })
     }
 
-    pub(crate) fn upgrade(&self, directory: &InstanceDirectory) -> Result<(), String> {
-        if ControlFile::read(&directory.data, &self.old_programs)?.state() != "shut down" {
+    pub(crate) fn upgrade(&self, directory: &PostgresInstanceDirectory) -> Result<(), String> {
+        if PostgresControlFile::read(&directory.data, &self.old_programs)?.state() != "shut down" {
             return Err("the primary was not shut down cleanly: run db_start, then db_stop".into());
         }
         let job = &self.options.seed.job;
-        directory.build_seed(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
+        directory.build_staged_data(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
     }
 
     /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
     fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
         initdb(&self.new_programs, new)?;
         // Only this user can enter the directory, so its sockets need no password.
-        let private = tempfile::tempdir().map_err(cannot("write to", &std::env::temp_dir()))?;
+        let private =
+            tempfile::tempdir().map_err(format_path_error("write to", &std::env::temp_dir()))?;
         let config = self.write_server_config(private.path())?;
-        let server_options = format!("-c config_file={}", shell_word(&config));
+        let server_options = format!("-c config_file={}", shell_quote_path(&config));
         let mut command = self.new_programs.command("pg_upgrade");
         command.current_dir(private.path()).arg("--socketdir").arg(private.path());
         command.arg("--old-bindir").arg(self.old_programs.directory());
@@ -74,7 +76,7 @@ impl<'a> MajorUpgrade<'a> {
         command.args(["--old-options", &server_options, "--new-options", &server_options]);
         command.args(["--old-port", &self.options.instance.port.to_string()]);
         command.args(["--new-port", NEW_SERVER_PORT, "--username", SUPERUSER_ROLE]);
-        let output = run_for_output(command.args(mode), "")?;
+        let output = run_and_capture(command.args(mode), "")?;
         let printed = String::from_utf8_lossy(&output.stdout);
         if output.status.success() {
             return Ok(printed
@@ -91,14 +93,14 @@ impl<'a> MajorUpgrade<'a> {
     fn write_server_config(&self, private: &Path) -> Result<PathBuf, String> {
         let rules = private.join("pg_hba.conf");
         let rule = format!("local all {SUPERUSER_ROLE} trust\n");
-        fs::write(&rules, rule).map_err(cannot("write", &rules))?;
+        fs::write(&rules, rule).map_err(format_path_error("write", &rules))?;
         let rules = rules.to_string_lossy();
         let chosen = self.options.seed.parameters.iter();
         let chosen = chosen.map(|(name, value)| (name.as_str(), value.as_str()));
         let own = [("hba_file", &*rules), ("ident_file", "/dev/null"), ("statement_timeout", "0")];
         let config = private.join("postgresql.conf");
         fs::write(&config, server_config::render_parameters(chosen.chain(own)))
-            .map_err(cannot("write", &config))?;
+            .map_err(format_path_error("write", &config))?;
         Ok(config)
     }
 }
@@ -117,9 +119,9 @@ fn describe_failure(printed: &str, new: &Path) -> String {
     format!("pg_upgrade: {text:.1500}")
 }
 
-fn tree_bytes(path: &Path) -> u64 {
+fn directory_size_bytes(path: &Path) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => tree_bytes(&entry.path()),
+        Ok(metadata) if metadata.is_dir() => directory_size_bytes(&entry.path()),
         other => other.map_or(0, |metadata| metadata.len()),
     };
     fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()

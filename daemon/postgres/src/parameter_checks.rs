@@ -1,15 +1,15 @@
 //! Lets PostgreSQL check parameters before any instance gets them. No server is started.
 
 use crate::instance_directory::remove_tree;
-use crate::programs::{PostgresPrograms, run_to_end};
-use crate::{cannot, server_config};
+use crate::programs::{PostgresPrograms, run_checked_for_stdout};
+use crate::{format_path_error, server_config};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use tiebeam_databases::size_units::format_size;
 
 /// PostgreSQL's error for each parameter that it refuses.
-pub(crate) fn refused_parameters(
+pub(crate) fn find_invalid_parameters(
     programs: &PostgresPrograms,
     parameters: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
@@ -17,14 +17,14 @@ pub(crate) fn refused_parameters(
         let mut command = programs.command("postgres");
         command.args(["-C", "port", "-D", "/", "--config-file=/dev/null"]);
         command.args(["-c", &format!("{name}={value}")]);
-        Some((name.clone(), run_to_end(&mut command, "").err()?))
+        Some((name.clone(), run_checked_for_stdout(&mut command, "").err()?))
     };
     parameters.iter().filter_map(check).collect()
 }
 
 /// The reason why the instance in the directory `instance` could not start with these parameters,
 /// such as two limits that contradict each other. An instance without data gives no reason.
-pub(crate) fn start_error(
+pub(crate) fn predict_start_error(
     programs: &PostgresPrograms,
     instance: &Path,
     parameters: &BTreeMap<String, String>,
@@ -35,13 +35,13 @@ pub(crate) fn start_error(
     }
     // PostgreSQL makes these checks only in a data directory that no server uses.
     let scratch = instance.join(format!("check-{}", std::process::id()));
-    let error = fill_scratch_directory(&data, &scratch, parameters)
+    let error = create_stub_data_directory(&data, &scratch, parameters)
         .map(|()| shared_memory_error(programs, &scratch));
     remove_tree(&scratch)?;
-    error.map_err(cannot("create", &scratch))
+    error.map_err(format_path_error("create", &scratch))
 }
 
-fn fill_scratch_directory(
+fn create_stub_data_directory(
     data: &Path,
     scratch: &Path,
     parameters: &BTreeMap<String, String>,
@@ -57,18 +57,18 @@ fn fill_scratch_directory(
 fn shared_memory_error(programs: &PostgresPrograms, scratch: &Path) -> Option<String> {
     let mut command = programs.command("postgres");
     command.args(["-C", "shared_memory_size", "-D"]).arg(scratch);
-    let needed_bytes = match run_to_end(&mut command, "") {
+    let needed_bytes = match run_checked_for_stdout(&mut command, "") {
         Ok(mebibytes) => mebibytes.trim().parse::<u64>().ok()? << 20,
         Err(error) => return Some(error),
     };
-    (needed_bytes > memory_bytes()).then(|| {
-        let [needed, present] = [needed_bytes, memory_bytes()].map(format_size);
+    (needed_bytes > physical_memory_bytes()).then(|| {
+        let [needed, present] = [needed_bytes, physical_memory_bytes()].map(format_size);
         format!("PostgreSQL would need {needed} of shared memory, and the node has {present}")
     })
 }
 
 /// The machine's physical memory.
-pub(crate) fn memory_bytes() -> u64 {
+pub(crate) fn physical_memory_bytes() -> u64 {
     let system = rustix::system::sysinfo();
     system.totalram.saturating_mul(system.mem_unit.into())
 }

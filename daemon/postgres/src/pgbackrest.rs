@@ -3,13 +3,13 @@
 //! Options go into the environment or a private file, and never into arguments, because they
 //! include the store's secret key.
 
-use crate::cannot;
-use crate::programs::{clean_command, find_pgbackrest, run_for_output};
+use crate::format_path_error;
+use crate::programs::{command_with_clean_env, find_pgbackrest, run_and_capture};
 use crate::psql_session::SESSION_OPTIONS;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tiebeam_databases::backup_requests::BackupStore;
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 /// The directory in a remote volume that holds all archives.
 const REPOSITORY: &str = "tiebeam-backups";
@@ -21,7 +21,7 @@ const ERROR_CHARS_MAX: usize = 400;
 pub(crate) type PgBackRestOptions = Vec<(&'static str, String)>;
 
 /// The options for a store. `private` is a directory for locks and [`CA_FILE`].
-pub(crate) fn store_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
+pub(crate) fn repository_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
     let fixed = [
         ("compress-type", "zst"),
         ("io-timeout", "30"),
@@ -74,7 +74,7 @@ fn s3_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
 }
 
 /// The last error in pgBackRest's output, as one line. Hints and a request's headers are left out.
-pub(crate) fn last_error(output: &str) -> Option<String> {
+pub(crate) fn parse_last_error(output: &str) -> Option<String> {
     // Some commands end with a count of their errors, which follows the errors themselves.
     let has_cause = |error: &&str| !error.contains("check the log file for details");
     let errors = Vec::from_iter(output.split("ERROR: [").skip(1));
@@ -105,12 +105,13 @@ impl PgBackRest {
         store: &BackupStore,
     ) -> Result<PgBackRest, String> {
         let program = find_pgbackrest(settings)?;
-        let private = tempfile::tempdir().map_err(cannot("write to", &std::env::temp_dir()))?;
+        let private =
+            tempfile::tempdir().map_err(format_path_error("write to", &std::env::temp_dir()))?;
         if let Some(authority) = &store.authority {
             let path = private.path().join(CA_FILE);
-            std::fs::write(&path, authority).map_err(cannot("write", &path))?;
+            std::fs::write(&path, authority).map_err(format_path_error("write", &path))?;
         }
-        let mut options = store_options(store, private.path());
+        let mut options = repository_options(store, private.path());
         let processes = std::thread::available_parallelism().map_or(1, usize::from).min(4);
         options.push(("process-max", processes.to_string()));
         let directory = store.url.strip_prefix("file://").map(PathBuf::from);
@@ -118,26 +119,26 @@ impl PgBackRest {
     }
 
     /// Fails for a directory that is missing, which pgBackRest would take for an empty store.
-    pub(crate) fn check_directory(&self) -> Result<(), String> {
+    pub(crate) fn check_repository_directory(&self) -> Result<(), String> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        std::fs::read_dir(directory).map(drop).map_err(cannot("read", directory))
+        std::fs::read_dir(directory).map(drop).map_err(format_path_error("read", directory))
     }
 
     /// Gives the options to a program that is pgBackRest, or that starts it.
-    pub(crate) fn configure(&self, command: &mut Command) {
+    pub(crate) fn set_option_env_vars(&self, command: &mut Command) {
         for (name, value) in &self.options {
             command.env(format!("PGBACKREST_{}", name.to_uppercase().replace('-', "_")), value);
         }
     }
 
     pub(crate) fn command(&self, verb: &str) -> Command {
-        let mut command = clean_command(&self.program);
-        self.configure(&mut command);
+        let mut command = command_with_clean_env(&self.program);
+        self.set_option_env_vars(&mut command);
         command.env("PGOPTIONS", SESSION_OPTIONS).args([verb, "--no-config"]);
         command
     }
 
-    pub(crate) fn archive_command(&self, verb: &str, archive: &str) -> Command {
+    pub(crate) fn stanza_command(&self, verb: &str, archive: &str) -> Command {
         let mut command = self.command(verb);
         command.arg(format!("--stanza={archive}"));
         command
@@ -146,11 +147,11 @@ impl PgBackRest {
 
 /// Runs pgBackRest, and returns its output or its error.
 pub(crate) fn run_pgbackrest(command: &mut Command) -> Result<String, String> {
-    let output = run_for_output(command, "")?;
+    let output = run_and_capture(command, "")?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let error = last_error(&String::from_utf8_lossy(&output.stderr));
+    let error = parse_last_error(&String::from_utf8_lossy(&output.stderr));
     Err(format!("pgBackRest: {}", error.unwrap_or_else(|| output.status.to_string())))
 }
 
@@ -174,7 +175,7 @@ mod tests {
             ),
         ];
         for (output, expected) in cases {
-            assert_eq!(last_error(output).as_deref(), expected, "{output}");
+            assert_eq!(parse_last_error(output).as_deref(), expected, "{output}");
         }
     }
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use tiebeam_databases::node_requests::{DatabaseNodeSettings, VERSION_MIN};
+use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VERSION_MIN};
 
 /// The directory with the programs of one major version.
 #[derive(Clone, Debug)]
 pub struct PostgresPrograms(PathBuf);
 
 /// The directories that Debian's and Red Hat's packages use, and then `PATH`.
-fn usual_directories() -> Vec<PathBuf> {
+fn default_bin_directories() -> Vec<PathBuf> {
     let entries = |parent| std::fs::read_dir(parent).into_iter().flatten().flatten();
     let red_hat = entries("/usr").filter(|e| e.file_name().to_string_lossy().starts_with("pgsql-"));
     let packaged = entries("/usr/lib/postgresql").chain(red_hat);
@@ -22,7 +22,7 @@ fn usual_directories() -> Vec<PathBuf> {
 /// The supported versions on this machine. The first directory with a version wins.
 pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, PostgresPrograms> {
     let directories = match settings.programs.is_empty() {
-        true => usual_directories(),
+        true => default_bin_directories(),
         false => settings.programs.clone(),
     };
     let mut versions = BTreeMap::new();
@@ -47,7 +47,7 @@ impl PostgresPrograms {
 
     /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`.
     fn major_version(&self) -> Option<u32> {
-        let printed = run_to_end(self.command("postgres").arg("--version"), "").ok()?;
+        let printed = run_checked_for_stdout(self.command("postgres").arg("--version"), "").ok()?;
         let version = printed.split_whitespace().nth(2)?;
         version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
     }
@@ -57,7 +57,7 @@ impl PostgresPrograms {
     }
 
     pub(crate) fn command(&self, program: &str) -> Command {
-        clean_command(&self.0.join(program))
+        command_with_clean_env(&self.0.join(program))
     }
 
     /// A `psql` that prints bare values and never asks for a password.
@@ -71,7 +71,7 @@ impl PostgresPrograms {
 
 /// Finds pgBackRest in the directories of `databases.programs`, or in the usual ones.
 pub(crate) fn find_pgbackrest(settings: &DatabaseNodeSettings) -> Result<PathBuf, String> {
-    let directories = settings.programs.iter().cloned().chain(usual_directories());
+    let directories = settings.programs.iter().cloned().chain(default_bin_directories());
     let mut paths = directories.map(|directory| directory.join("pgbackrest"));
     paths
         .find(|path| path.is_file())
@@ -79,7 +79,7 @@ pub(crate) fn find_pgbackrest(settings: &DatabaseNodeSettings) -> Result<PathBuf
 }
 
 /// A command with a clean environment and English messages.
-pub(crate) fn clean_command(program: &Path) -> Command {
+pub(crate) fn command_with_clean_env(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/bin:/bin");
     command.current_dir(Path::new("/"));
@@ -88,24 +88,24 @@ pub(crate) fn clean_command(program: &Path) -> Command {
 }
 
 /// Quotes a path for `sh`.
-pub(crate) fn shell_word(path: &Path) -> String {
+pub(crate) fn shell_quote_path(path: &Path) -> String {
     format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"))
 }
 
 /// Runs a program with a short `input`, and collects both of its outputs.
-pub(crate) fn run_for_output(command: &mut Command, input: &str) -> Result<Output, String> {
+pub(crate) fn run_and_capture(command: &mut Command, input: &str) -> Result<Output, String> {
     let program = PathBuf::from(command.get_program());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(crate::cannot("run", &program))?;
+    let mut child = command.spawn().map_err(crate::format_path_error("run", &program))?;
     // A program that ends without reading its input says why in its error output.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-    child.wait_with_output().map_err(crate::cannot("wait for", &program))
+    child.wait_with_output().map_err(crate::format_path_error("wait for", &program))
 }
 
 /// Runs a program with a short `input`. Returns its output, or the end of its error output.
-pub(crate) fn run_to_end(command: &mut Command, input: &str) -> Result<String, String> {
+pub(crate) fn run_checked_for_stdout(command: &mut Command, input: &str) -> Result<String, String> {
     let program = PathBuf::from(command.get_program());
-    let output = run_for_output(command, input)?;
+    let output = run_and_capture(command, input)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

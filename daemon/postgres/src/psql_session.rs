@@ -14,8 +14,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::LoadedServerConfig;
-use tiebeam_databases::agent_rules::observation::{
+use tiebeam_databases::agent_protocol::LoadedPostgresConfig;
+use tiebeam_databases::agent_rules::observations_and_actions::{
     ConnectedStandby, PostgresPollResult, ReplicationSettings,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
@@ -65,7 +65,7 @@ type StatReplicationRow = (String, String, u32, Option<u64>);
 
 /// The JSON that the poll query returns.
 #[derive(Deserialize)]
-struct PollQueryRow {
+struct PostgresStatusRow {
     in_recovery: bool,
     lsn: u64,
     primary_wal_file: Option<String>,
@@ -114,13 +114,17 @@ pub(crate) struct PsqlSession {
     pub wal_receiver: Option<u32>,
     pub replay_lag_bytes: Option<u64>,
     /// `None` makes the next poll read `pg_settings`, which is too slow for every poll.
-    pub loaded: Option<LoadedServerConfig>,
+    pub loaded: Option<LoadedPostgresConfig>,
     /// The revision and the settings in the last poll.
     loaded_files: (Option<u64>, Option<String>),
 }
 
 /// A `psql` command for the superuser on the server's socket. A full server accepts it too.
-pub(crate) fn local_psql(programs: &PostgresPrograms, sockets: &Path, port: u16) -> Command {
+pub(crate) fn local_psql_command(
+    programs: &PostgresPrograms,
+    sockets: &Path,
+    port: u16,
+) -> Command {
     local_psql_of_kind(programs, sockets, port, PsqlSessionKind::Replication)
 }
 
@@ -232,16 +236,16 @@ impl PsqlSession {
         let response = self.receive(Duration::from_secs(1));
         self.is_poll_pending = matches!(response, Err(PsqlQueryError::Pending));
         let response = response?;
-        self.parse_poll(&response, written).ok_or(PsqlQueryError::Ended(response))
+        self.parse_poll_response(&response, written).ok_or(PsqlQueryError::Ended(response))
     }
 
-    fn parse_poll(
+    fn parse_poll_response(
         &mut self,
         response: &str,
         written: &ReplicationSettings,
     ) -> Option<PostgresPollResult> {
         let mut lines = response.lines().rev().skip(1);
-        let row: PollQueryRow = serde_json::from_str(lines.next()?).ok()?;
+        let row: PostgresStatusRow = serde_json::from_str(lines.next()?).ok()?;
         let timeline = match (self.kind, &row.primary_wal_file) {
             (PsqlSessionKind::Replication, _) => lines.next()?.split('|').nth(1)?.parse().ok()?,
             (PsqlSessionKind::Ordinary, Some(name)) => {
@@ -253,7 +257,7 @@ impl PsqlSession {
         let loaded_files = (row.revision, row.settings);
         if let Some(pending_restart) = row.pending_restart {
             let revision = row.revision.unwrap_or(0);
-            self.loaded = Some(LoadedServerConfig { revision, pending_restart });
+            self.loaded = Some(LoadedPostgresConfig { revision, pending_restart });
         } else if loaded_files != self.loaded_files {
             self.loaded = None;
         }

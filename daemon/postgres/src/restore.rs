@@ -3,35 +3,38 @@
 //! The recovering server runs in single-user mode, so it neither listens nor archives. The
 //! instance's own data is not touched.
 
-use crate::control_file::ControlFile;
-use crate::create_instance::{password_literal, single_user_server};
-use crate::instance_directory::InstanceDirectory;
+use crate::control_file::PostgresControlFile;
+use crate::create_instance::{password_literal, single_user_command};
+use crate::instance_directory::PostgresInstanceDirectory;
 use crate::pgbackrest::{self, PgBackRest, run_pgbackrest};
-use crate::programs::{PostgresPrograms, run_for_output, shell_word};
-use crate::{cannot, server_log};
+use crate::programs::{PostgresPrograms, run_and_capture, shell_quote_path};
+use crate::{format_path_error, server_log};
 use ring::digest;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tiebeam_databases::backup_requests::{RestoreOptions, RestoreTarget, RestoredSeed};
+use tiebeam_databases::backup_requests::{DatabaseRestoreResult, RestoreOptions, RestoreTarget};
 use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::wal_archive::WalSegment;
 use tiebeam_proto::time::Time;
 
-pub(crate) fn restore_seed(
-    directory: &InstanceDirectory,
+pub(crate) fn restore_to_staging(
+    directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,
     pgbackrest: &PgBackRest,
     options: &RestoreOptions,
-) -> Result<RestoredSeed, String> {
-    directory.build_seed(&options.seed.job, |new| {
-        let mut restore = pgbackrest.archive_command("restore", &options.archive);
+) -> Result<DatabaseRestoreResult, String> {
+    directory.build_staged_data(&options.seed.job, |new| {
+        let mut restore = pgbackrest.stanza_command("restore", &options.archive);
         restore.arg(format!("--pg1-path={}", new.display()));
         // pgBackRest's second retry waits 15 s, and a damaged file does not get better.
         restore.args([&format!("--set={}", options.label), "--type=none", "--job-retry=1"]);
         run_pgbackrest(&mut restore)?;
         let last_commit = replay_wal(programs, pgbackrest, new, options)?;
-        let timeline = ControlFile::read(new, programs)?.timeline();
-        Ok(RestoredSeed { timeline: timeline.ok_or("the data has no timeline")?, last_commit })
+        let timeline = PostgresControlFile::read(new, programs)?.timeline();
+        Ok(DatabaseRestoreResult {
+            timeline: timeline.ok_or("the data has no timeline")?,
+            last_commit,
+        })
     })
 }
 
@@ -58,14 +61,14 @@ fn replay_wal(
 ) -> Result<Option<String>, String> {
     for name in ["recovery.signal", "postgresql.auto.conf"] {
         let path = data.join(name);
-        std::fs::File::create(&path).map_err(cannot("create", &path))?;
+        std::fs::File::create(&path).map_err(format_path_error("create", &path))?;
     }
     let seed = &options.seed;
     let fetch = format!(
         "{} --no-config --stanza={} --pg1-path={}",
-        shell_word(&pgbackrest.program),
-        shell_word(options.archive.as_ref()),
-        shell_word(data)
+        shell_quote_path(&pgbackrest.program),
+        shell_quote_path(options.archive.as_ref()),
+        shell_quote_path(data)
     );
     // PostgreSQL takes a low exit status for the end of the archive. Only status 1 means that, so
     // every other one must stop the recovery.
@@ -73,18 +76,19 @@ fn replay_wal(
         "{} archive-get %f \"%p\" || exit $(($? == 1 ? 1 : 255))",
         fetch.replace('%', "%%")
     );
-    let mut server = single_user_server(programs, data, seed)?;
-    pgbackrest.configure(&mut server);
+    let mut server = single_user_command(programs, data, seed)?;
+    pgbackrest.set_option_env_vars(&mut server);
     server.arg(format!("--restore_command={fetch}")).args(recovery_target_options(options.target));
     server.args(["--hot_standby=off", "--recovery_target_action=promote"]);
     server.args(["--log_timezone=UTC", "--log_min_messages=log", "--client_min_messages=log"]);
-    server.args(ControlFile::read(data, programs)?.raised_limits(&seed.parameters));
+    server
+        .args(PostgresControlFile::read(data, programs)?.limit_override_options(&seed.parameters));
     let mut statements = format!("ALTER ROLE {OWNER_ROLE} PASSWORD {}\n", password_literal(seed));
     if options.source != seed.database {
         let source = options.source.replace('"', "\"\"");
         statements += &format!("ALTER DATABASE \"{source}\" RENAME TO \"{}\"\n", seed.database);
     }
-    let output = run_for_output(server.arg("postgres"), &statements)?;
+    let output = run_and_capture(server.arg("postgres"), &statements)?;
     let log = String::from_utf8_lossy(&output.stderr);
     // A recovery that has reached its target has read only intact WAL.
     if !output.status.success() || options.target == RestoreTarget::EndOfArchive {
@@ -113,12 +117,13 @@ fn verify_segment(
     data: &Path,
     segment: &str,
 ) -> Result<(), String> {
-    let copy = tempfile::NamedTempFile::new_in(data).map_err(cannot("write to", data))?;
-    let mut fetch = pgbackrest.archive_command("archive-get", archive);
+    let copy =
+        tempfile::NamedTempFile::new_in(data).map_err(format_path_error("write to", data))?;
+    let mut fetch = pgbackrest.stanza_command("archive-get", archive);
     run_pgbackrest(
         fetch.arg(format!("--pg1-path={}", data.display())).arg(segment).arg(copy.path()),
     )?;
-    let content = std::fs::read(copy.path()).map_err(cannot("read", copy.path()))?;
+    let content = std::fs::read(copy.path()).map_err(format_path_error("read", copy.path()))?;
     let checksum = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &content);
     let name = format!("{segment}-{}", tiebeam_proto::canonical::hex(checksum.as_ref()));
     let mut list = pgbackrest.command("repo-ls");
@@ -136,7 +141,7 @@ fn last_commit_time(log: &str) -> Option<String> {
 }
 
 fn describe_recovery_error(log: &str) -> String {
-    if let Some(error) = pgbackrest::last_error(log) {
+    if let Some(error) = pgbackrest::parse_last_error(log) {
         return format!("pgBackRest: {error}");
     }
     if log.contains("recovery ended before configured recovery target was reached") {

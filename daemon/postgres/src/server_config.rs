@@ -2,14 +2,16 @@
 //!
 //! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
 
-use crate::instance_directory::InstanceDirectory;
+use crate::instance_directory::PostgresInstanceDirectory;
 use crate::wal_archiver::WalArchiveMode;
-use crate::{cannot, control_file};
+use crate::{control_file, format_path_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
-use tiebeam_databases::agent_rules::observation::{ReplicationSettings, SynchronousStandbyNames};
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    ReplicationSettings, SynchronousStandbyNames,
+};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeamd_store::durable_file;
 
@@ -46,7 +48,7 @@ const FIXED: [(&str, &str); 11] = [
     ("wal_sender_timeout", "5s"),
 ];
 
-pub(crate) fn config_file(directory: &InstanceDirectory) -> PathBuf {
+pub(crate) fn config_file(directory: &PostgresInstanceDirectory) -> PathBuf {
     directory.root.join("postgresql.conf")
 }
 
@@ -62,8 +64,8 @@ pub(crate) fn render_parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a st
 }
 
 /// The libpq connection string for the instance on another node. It has no password.
-pub(crate) fn remote_connection(
-    directory: &InstanceDirectory,
+pub(crate) fn remote_node_conninfo(
+    directory: &PostgresInstanceDirectory,
     input: &PostgresAgentInput,
     node: u32,
 ) -> Option<String> {
@@ -77,8 +79,8 @@ pub(crate) fn remote_connection(
     ))
 }
 
-fn role_parameters(
-    directory: &InstanceDirectory,
+fn replication_parameters(
+    directory: &PostgresInstanceDirectory,
     input: &PostgresAgentInput,
     settings: &ReplicationSettings,
 ) -> BTreeMap<&'static str, String> {
@@ -91,7 +93,7 @@ fn role_parameters(
         }
     };
     let upstream = settings.upstream.and_then(|upstream| {
-        let connection = remote_connection(directory, input, upstream.node)?;
+        let connection = remote_node_conninfo(directory, input, upstream.node)?;
         let epoch = upstream.uses_epoch_name.then(|| format!(".{}", upstream.epoch));
         let name = format!("n{}{}", input.spec.node, epoch.unwrap_or_default());
         Some(format!("{connection} application_name={name}"))
@@ -117,23 +119,23 @@ pub(crate) fn replace_if_different(path: &Path, text: &str) -> Result<bool, Stri
         return Ok(false);
     }
     let temporary = path.with_extension("new");
-    fs::write(&temporary, text).map_err(cannot("write", &temporary))?;
-    fs::rename(&temporary, path).map_err(cannot("replace", path))?;
+    fs::write(&temporary, text).map_err(format_path_error("write", &temporary))?;
+    fs::rename(&temporary, path).map_err(format_path_error("replace", path))?;
     Ok(true)
 }
 
 /// Writes the password file and `postgresql.conf`. Returns whether the latter changed.
 pub(crate) fn write_config(
-    directory: &InstanceDirectory,
+    directory: &PostgresInstanceDirectory,
     input: &PostgresAgentInput,
     settings: &ReplicationSettings,
     archive_mode: &WalArchiveMode,
 ) -> Result<bool, String> {
     write_password_file(directory, input)?;
     let path = |name: &str| directory.root.join(name).to_string_lossy().into_owned();
-    let mut own = role_parameters(directory, input, settings);
+    let mut own = replication_parameters(directory, input, settings);
     own.extend([
-        ("archive_command", archive_mode.prepare(directory, input)?),
+        ("archive_command", archive_mode.prepare_archive_command(directory, input)?),
         ("archive_timeout", if input.archive.is_some() { "60s" } else { "0" }.to_owned()),
         ("hba_file", path("pg_hba.conf")),
         ("ident_file", path("pg_ident.conf")),
@@ -156,7 +158,7 @@ pub(crate) fn write_config(
 }
 
 pub(crate) fn write_password_file(
-    directory: &InstanceDirectory,
+    directory: &PostgresInstanceDirectory,
     input: &PostgresAgentInput,
 ) -> Result<(), String> {
     let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
@@ -165,15 +167,17 @@ pub(crate) fn write_password_file(
 }
 
 /// The settings that an earlier agent wrote.
-pub(crate) fn read_settings(directory: &InstanceDirectory) -> Option<ReplicationSettings> {
+pub(crate) fn read_replication_settings(
+    directory: &PostgresInstanceDirectory,
+) -> Option<ReplicationSettings> {
     let text = fs::read_to_string(config_file(directory)).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(SETTINGS_PARAMETER))?;
     serde_json::from_str(line.split('\'').nth(1)?).ok()
 }
 
 /// Writes the access rules, and a certificate if there is none.
-pub(crate) fn write_access_files(
-    directory: &InstanceDirectory,
+pub(crate) fn write_hba_and_certificate(
+    directory: &PostgresInstanceDirectory,
     system_user: &str,
 ) -> Result<(), String> {
     // No rule rejects a role, because a rejection makes libpq give up its whole list of hosts.
@@ -191,7 +195,8 @@ pub(crate) fn write_access_files(
     }
     // Channel binding authenticates the server by the password, so nobody verifies this name.
     let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
-    let made = made.map_err(cannot("create", &path))?;
+    let made = made.map_err(format_path_error("create", &path))?;
     let text = made.cert.pem() + &made.signing_key.serialize_pem();
-    durable_file::replace_atomically(&path, text.as_bytes(), 0o600).map_err(cannot("write", &path))
+    durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
+        .map_err(format_path_error("write", &path))
 }

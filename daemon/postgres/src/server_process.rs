@@ -3,10 +3,10 @@
 //! Every process of a server has the data directory as its working directory. That identifies the
 //! processes even if a process id was reused, and excludes zombies.
 
-use crate::control_file::ControlFile;
-use crate::instance_directory::InstanceDirectory;
+use crate::control_file::PostgresControlFile;
+use crate::instance_directory::PostgresInstanceDirectory;
 use crate::programs::PostgresPrograms;
-use crate::{cannot, server_config, server_log, timeline_files};
+use crate::{format_path_error, server_config, server_log, timeline_files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -52,14 +52,14 @@ pub(crate) fn send_signal(pid: u32, signal: Signal) {
     }
 }
 
-fn line_of(path: &Path, number: usize) -> Option<String> {
+fn read_nth_line(path: &Path, number: usize) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.lines().nth(number)?.trim().to_owned())
 }
 
 impl PostmasterProcess {
     /// Adopts the server that runs in the data directory, if there is one.
     pub(crate) fn adopt(data: &Path) -> PostmasterProcess {
-        let pid = line_of(&data.join("postmaster.pid"), 0).and_then(|line| line.parse().ok());
+        let pid = read_nth_line(&data.join("postmaster.pid"), 0).and_then(|line| line.parse().ok());
         PostmasterProcess { data: data.to_owned(), pid, child: None }
     }
 
@@ -74,7 +74,7 @@ impl PostmasterProcess {
     }
 
     pub(crate) fn accepts_connections(&self) -> bool {
-        line_of(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
+        read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
     }
 
     /// Whether the postmaster is suspended. Then only its old sessions still answer.
@@ -83,14 +83,14 @@ impl PostmasterProcess {
         stat.is_some_and(|stat| stat.contains(") T "))
     }
 
-    fn processes_of(&self, program: &str) -> Vec<u32> {
+    fn find_pids_by_program(&self, program: &str) -> Vec<u32> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         pids.filter(|pid| is_program_in_directory(*pid, program, &self.data)).collect()
     }
 
     /// A number that changes when the startup process moves on to another WAL segment.
-    pub(crate) fn replay_progress(&self) -> u64 {
+    pub(crate) fn replay_segment_hash(&self) -> u64 {
         let pid = self.pid.unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         let children = children.unwrap_or_default();
@@ -115,13 +115,15 @@ impl PostmasterProcess {
         }
     }
 
-    pub(crate) fn kill_processes(&self) {
-        self.kill_all("postgres");
+    pub(crate) fn kill_postgres_processes(&self) {
+        self.kill_by_program("postgres");
     }
 
     /// Kills the processes of a program that the server has started.
-    pub(crate) fn kill_all(&self, program: &str) {
-        self.processes_of(program).into_iter().for_each(|pid| send_signal(pid, Signal::SIGKILL));
+    pub(crate) fn kill_by_program(&self, program: &str) {
+        self.find_pids_by_program(program)
+            .into_iter()
+            .for_each(|pid| send_signal(pid, Signal::SIGKILL));
     }
 
     /// Stops the server and any process that it left behind. Calls `pause` while it waits.
@@ -137,11 +139,11 @@ impl PostmasterProcess {
         }
         // A backend of a killed postmaster runs on until its query ends, and blocks the next start.
         let deadline = Instant::now() + Duration::from_secs(5);
-        while let leftovers @ [_, ..] = self.processes_of("postgres").as_slice() {
+        while let leftovers @ [_, ..] = self.find_pids_by_program("postgres").as_slice() {
             if Instant::now() > deadline {
                 return Err(format!("the PostgreSQL processes {leftovers:?} do not end"));
             }
-            self.kill_processes();
+            self.kill_postgres_processes();
             pause();
         }
         Ok(())
@@ -150,16 +152,17 @@ impl PostmasterProcess {
     /// Starts the stopped server as a standby. Its configuration must be written already.
     pub(crate) fn start_as_standby(
         &mut self,
-        directory: &InstanceDirectory,
+        directory: &PostgresInstanceDirectory,
         programs: &PostgresPrograms,
         input: &PostgresAgentInput,
-        control: &ControlFile,
+        control: &PostgresControlFile,
     ) -> Result<(), String> {
-        timeline_files::remove_unreached_history(&self.data)?;
+        timeline_files::remove_history_without_wal(&self.data)?;
         // PostgreSQL would take a zombie or a reused process id in these files for a live server.
         let socket_lock = directory.sockets.join(format!(".s.PGSQL.{}.lock", input.port));
         for lock in [self.data.join("postmaster.pid"), socket_lock] {
-            let is_foreign = line_of(&lock, 1).is_some_and(|data| Path::new(&data) != self.data);
+            let is_foreign =
+                read_nth_line(&lock, 1).is_some_and(|data| Path::new(&data) != self.data);
             if lock.starts_with(&self.data) || !is_foreign {
                 let _ = fs::remove_file(lock);
             }
@@ -168,18 +171,18 @@ impl PostmasterProcess {
         let _ = fs::remove_file(self.data.join("promote"));
         for name in ["standby.signal", "postgresql.auto.conf"] {
             let path = self.data.join(name);
-            File::create(&path).map_err(cannot("create", &path))?;
+            File::create(&path).map_err(format_path_error("create", &path))?;
         }
-        self.spawn(directory, programs, &control.raised_limits(&input.parameters))
+        self.spawn(directory, programs, &control.limit_override_options(&input.parameters))
     }
 
     /// Starts a primary again that has just been stopped, with the configured limits.
     pub(crate) fn start_as_primary(
         &mut self,
-        directory: &InstanceDirectory,
+        directory: &PostgresInstanceDirectory,
         programs: &PostgresPrograms,
     ) -> Result<(), String> {
-        if ControlFile::read(&self.data, programs)?.state() != "shut down" {
+        if PostgresControlFile::read(&self.data, programs)?.state() != "shut down" {
             return Err("PostgreSQL did not shut down cleanly to lower its limits".to_owned());
         }
         self.spawn(directory, programs, &[])
@@ -187,7 +190,7 @@ impl PostmasterProcess {
 
     fn spawn(
         &mut self,
-        directory: &InstanceDirectory,
+        directory: &PostgresInstanceDirectory,
         programs: &PostgresPrograms,
         options: &[String],
     ) -> Result<(), String> {
@@ -196,12 +199,12 @@ impl PostmasterProcess {
         command.arg("-D").arg(&self.data).process_group(0);
         command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
         command.args(options);
-        command.stderr(File::create(&log).map_err(cannot("create", &log))?);
+        command.stderr(File::create(&log).map_err(format_path_error("create", &log))?);
         // The server inherits the switch. Huge pages would only inflate the agent's own memory.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
         let child = command.spawn();
         let _ = rustix::thread::disable_transparent_huge_pages(true);
-        let child = child.map_err(cannot("start PostgreSQL in", &self.data))?;
+        let child = child.map_err(format_path_error("start PostgreSQL in", &self.data))?;
         self.pid = Some(child.id());
         self.child = Some(child);
         Ok(())

@@ -1,23 +1,23 @@
 //! Manages the timeline history files in `pg_wal`, so that an election's epoch is its timeline.
 
-use crate::cannot;
+use crate::format_path_error;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A WAL segment or a history file.
-struct TimelineFile {
+struct WalTimelineFile {
     path: PathBuf,
     timeline: u32,
     is_history: bool,
 }
 
-fn timeline_files(data: &Path) -> Vec<TimelineFile> {
+fn list_timeline_files(data: &Path) -> Vec<WalTimelineFile> {
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
         let (timeline, rest) = name.split_at_checked(8)?;
         let is_history = rest == ".history";
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
-        (is_history || rest.len() == 16).then(|| TimelineFile {
+        (is_history || rest.len() == 16).then(|| WalTimelineFile {
             path: entry.path(),
             timeline,
             is_history,
@@ -27,22 +27,22 @@ fn timeline_files(data: &Path) -> Vec<TimelineFile> {
 }
 
 pub(crate) fn has_history_above(data: &Path, timeline: u32) -> bool {
-    timeline_files(data).iter().any(|file| file.is_history && file.timeline > timeline)
+    list_timeline_files(data).iter().any(|file| file.is_history && file.timeline > timeline)
 }
 
 /// Removes the segments and history files of timelines that replay has not reached.
 pub(crate) fn remove_timelines_above(data: &Path, timeline: u32) -> Result<(), String> {
-    let newer = timeline_files(data).into_iter().filter(|file| file.timeline > timeline);
+    let newer = list_timeline_files(data).into_iter().filter(|file| file.timeline > timeline);
     for file in newer {
-        fs::remove_file(&file.path).map_err(cannot("remove", &file.path))?;
+        fs::remove_file(&file.path).map_err(format_path_error("remove", &file.path))?;
     }
     Ok(())
 }
 
 /// Removes the history files of timelines without any WAL. PostgreSQL would aim its recovery at
 /// the newest of them, and refuse to start if its data is not on the way there.
-pub(crate) fn remove_unreached_history(data: &Path) -> Result<(), String> {
-    let segments = timeline_files(data).into_iter().filter(|file| !file.is_history);
+pub(crate) fn remove_history_without_wal(data: &Path) -> Result<(), String> {
+    let segments = list_timeline_files(data).into_iter().filter(|file| !file.is_history);
     match segments.map(|file| file.timeline).max() {
         Some(newest) => remove_timelines_above(data, newest),
         None => Ok(()),
@@ -55,7 +55,7 @@ pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Res
     for timeline in from + 1..epoch {
         let path = data.join(format!("pg_wal/{timeline:08X}.history"));
         let file = fs::File::options().create(true).append(true).open(&path);
-        file.map_err(cannot("create", &path))?;
+        file.map_err(format_path_error("create", &path))?;
     }
     Ok(())
 }

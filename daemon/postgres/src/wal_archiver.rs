@@ -3,11 +3,11 @@
 //! Only a writable primary archives. A standby marks all WAL that it receives as archived, so the
 //! winner of an election archives its files again. pgBackRest accepts the duplicates.
 
-use crate::instance_directory::InstanceDirectory;
-use crate::pgbackrest::{CA_FILE, store_options};
-use crate::programs::{find_pgbackrest, shell_word};
+use crate::instance_directory::PostgresInstanceDirectory;
+use crate::pgbackrest::{CA_FILE, repository_options};
+use crate::programs::{find_pgbackrest, shell_quote_path};
 use crate::server_config::replace_if_different;
-use crate::{cannot, pgbackrest, server_log};
+use crate::{format_path_error, pgbackrest, server_log};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -48,9 +48,9 @@ impl WalArchiveMode {
     }
 
     /// Writes pgBackRest's files, and returns PostgreSQL's `archive_command`.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare_archive_command(
         &self,
-        directory: &InstanceDirectory,
+        directory: &PostgresInstanceDirectory,
         input: &PostgresAgentInput,
     ) -> Result<String, String> {
         let config = directory.root.join(CONFIG_FILE);
@@ -61,21 +61,24 @@ impl WalArchiveMode {
         if let Some(authority) = &store.authority {
             replace_if_different(&directory.root.join(CA_FILE), authority)?;
         }
-        let options = store_options(store, &directory.root);
+        let options = repository_options(store, &directory.root);
         let lines =
             String::from_iter(options.iter().map(|(name, value)| format!("{name}={value}\n")));
         let data = directory.data.display();
         replace_if_different(&config, &format!("[global]\n{lines}[{archive}]\npg1-path={data}\n"))?;
         // Without the program the command fails, and the status shows that.
         let program = find_pgbackrest(&input.settings).unwrap_or_else(|_| "pgbackrest".into());
-        let command =
-            format!("{} --config={} --stanza={archive}", shell_word(&program), shell_word(&config));
+        let command = format!(
+            "{} --config={} --stanza={archive}",
+            shell_quote_path(&program),
+            shell_quote_path(&config)
+        );
         Ok(format!("{} archive-push %p", command.replace('%', "%%")))
     }
 }
 
 /// The position at which each timeline of the winner's history ends, including its own.
-fn timeline_ends(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
+fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
     let history = fs::read_to_string(data.join(format!("pg_wal/{:08X}.history", fork.timeline)));
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
@@ -92,8 +95,8 @@ fn timeline_ends(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
 /// A segment in which its timeline ends is left out, because it is incomplete and may differ from
 /// the one in the archive. Empty history files are included, because a restore stops looking for
 /// timelines at the first missing number.
-pub(crate) fn mark_unarchived(data: &Path, fork: WalPosition) -> Result<(), String> {
-    let ends = timeline_ends(data, fork);
+pub(crate) fn requeue_wal_for_archiving(data: &Path, fork: WalPosition) -> Result<(), String> {
+    let ends = timeline_end_positions(data, fork);
     let is_complete = |segment: WalSegment| {
         let is_before = |end: &WalPosition| segment.number < end.lsn / SEGMENT_BYTES;
         ends.iter().filter(|end| end.timeline == segment.timeline).any(is_before)
@@ -105,11 +108,11 @@ pub(crate) fn mark_unarchived(data: &Path, fork: WalPosition) -> Result<(), Stri
         let is_received = || WalSegment::from_name(&name).is_some_and(is_complete) && done.exists();
         if name.ends_with(".history") || is_received() {
             let ready = status.join(format!("{name}.ready"));
-            fs::File::create(&ready).map_err(cannot("create", &ready))?;
+            fs::File::create(&ready).map_err(format_path_error("create", &ready))?;
             let _ = fs::remove_file(done);
         }
     }
-    tiebeamd_store::durable_file::sync_folder(&status).map_err(cannot("sync", &status))
+    tiebeamd_store::durable_file::sync_folder(&status).map_err(format_path_error("sync", &status))
 }
 
 /// Watches the files that wait for the archiver.
@@ -124,7 +127,7 @@ pub(crate) struct WalArchiverMonitor {
 impl WalArchiverMonitor {
     pub(crate) fn status(
         &mut self,
-        directory: &InstanceDirectory,
+        directory: &PostgresInstanceDirectory,
         epoch: u32,
     ) -> WalArchiverStatus {
         if let Some((_, status)) =
@@ -149,7 +152,8 @@ impl WalArchiverMonitor {
         self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or_else(Instant::now));
         let is_slow = self.backlog_since.is_some_and(|since| since.elapsed() > BACKLOG_TIMEOUT);
         let stall = is_stalled.then(|| {
-            let logged = pgbackrest::last_error(&server_log::newest_lines(&directory.logs));
+            let logged =
+                pgbackrest::parse_last_error(&server_log::read_newest_log_tail(&directory.logs));
             logged.unwrap_or_else(|| "the store does not answer".to_owned())
         });
         let status = WalArchiverStatus {

@@ -9,14 +9,15 @@ use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
 
 /// A clock that all processes of a machine share, and that also runs while the machine sleeps.
-pub fn uptime() -> Duration {
+pub fn time_since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
 /// Fails unless more than `needed_s` seconds remain. Call it immediately before each request.
 pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), DeviceCheckFailure> {
     let Ok(end) = std::env::var(DEADLINE_VAR) else { return Ok(()) };
-    match uptime() + Duration::from_secs(needed_s) < Duration::from_millis(end.parse().unwrap_or(0))
+    match time_since_boot() + Duration::from_secs(needed_s)
+        < Duration::from_millis(end.parse().unwrap_or(0))
     {
         true => Ok(()),
         false => Err(DeviceCheckFailureKind::Late.into_failure("the request's time is over")),

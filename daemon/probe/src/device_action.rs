@@ -1,9 +1,9 @@
 //! The probe process for one device action. The process reads the request from standard input, and
 //! the job records the process's output.
 
-use crate::action_progress::{DeviceActionCompletedResult, print_progress};
+use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
-use crate::power_cycle::PowerSwitch;
+use crate::power_cycle::MachinePowerController;
 use crate::subprocess::SubprocessOutput;
 use crate::{action_deadline, site_program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
@@ -42,9 +42,11 @@ async fn execute_request() -> DeviceActionCompletedResult {
             Ok(true)
         }
         DeviceActionRequest::Cycle { down_s, feeds } => {
-            PowerSwitch { act: &act, feeds }.power_cycle(*down_s).await
+            MachinePowerController { act: &act, feeds }.power_cycle(*down_s).await
         }
-        DeviceActionRequest::Feed(feeds) => Ok(PowerSwitch { act: &act, feeds }.power_on().await),
+        DeviceActionRequest::Feed(feeds) => {
+            Ok(MachinePowerController { act: &act, feeds }.power_on().await)
+        }
         DeviceActionRequest::Update(update) => {
             let receipt =
                 bmc::run_operation(&act.target, &act.logins, BmcOperation::Update(update))

@@ -29,7 +29,7 @@ static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::ne
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
 /// When the device's state was last known.
-pub fn last_state_time(device: &str) -> Option<Instant> {
+pub fn state_last_determined_at(device: &str) -> Option<Instant> {
     lock_ignoring_poison(&STATES).get(device).map(|(when, _)| *when)
 }
 

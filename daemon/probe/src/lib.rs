@@ -13,7 +13,7 @@
 //! never cause a panic.
 
 pub mod action_deadline;
-mod action_progress;
+mod action_stdout;
 mod bmc;
 mod concurrency_limits;
 mod credential_lookup;

@@ -4,14 +4,14 @@ use crate::result_cache::ProbeCacheFreshness;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DevicePollRequest, SiteProgramGrant};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, SiteProgramExecPermission};
 use tokio::time::timeout_at;
 
 pub struct DevicePollContext {
     /// The probe request, without its target devices.
     pub survey: DevicePollRequest,
     /// For each site program, this node's permission to execute it, or the reason for the denial.
-    pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
+    pub grants: BTreeMap<String, Result<SiteProgramExecPermission, String>>,
     pub fresh: ProbeCacheFreshness,
 }
 

@@ -38,7 +38,8 @@ pub async fn run_probe_request(
     }
     // Start with the least recently checked devices. The devices that a timed-out request missed
     // then come first in the next request.
-    targets.sort_by_cached_key(|(target, _)| device_checker::last_state_time(&target.name));
+    targets
+        .sort_by_cached_key(|(target, _)| device_checker::state_last_determined_at(&target.name));
     let start = |(target, checks): (ProbeTarget, Vec<DeviceCheck>)| {
         let scope = scope.clone();
         (

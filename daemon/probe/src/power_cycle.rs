@@ -2,14 +2,14 @@
 //! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
 //! not prove that the power was off.
 
-use crate::action_progress::{DeviceActionCompletedResult, print_progress};
+use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
 use tiebeam_devices::action_request::{POWER_ON_RESERVE_S, PowerRequest, PreparedDeviceRequest};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::pdu::PowerFeed;
+use tiebeam_devices::pdu::ResolvedPduOutlet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Seconds to stay off after a power-off by the BMC, and after a power-off by PDU outlets. The
@@ -26,14 +26,14 @@ const SEND_ON_WITHIN: Duration = Duration::from_secs(12);
 const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 
 /// Controls a machine's power through its PDU outlets or, if there are none, through its BMC.
-pub struct PowerSwitch<'a> {
+pub struct MachinePowerController<'a> {
     /// The device action, with the target device and its credentials.
     pub act: &'a PreparedDeviceRequest,
     /// The PDU outlets. If empty, the BMC is used.
-    pub feeds: &'a [PowerFeed],
+    pub feeds: &'a [ResolvedPduOutlet],
 }
 
-impl PowerSwitch<'_> {
+impl MachinePowerController<'_> {
     /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
     pub async fn power_cycle(&self, down_s: u64) -> DeviceActionCompletedResult {
         // Read the power state first and fail early. With an unreadable outlet, the later power-on

@@ -48,7 +48,7 @@ impl<T: Clone> ProbeResultCache<T> {
         fresh: ProbeCacheFreshness,
         compute: impl Future<Output = T>,
     ) -> T {
-        let slot = self.fresh_or_new_slot(Sha256::digest(key).into(), fresh);
+        let slot = self.reuse_or_create_slot(Sha256::digest(key).into(), fresh);
         let stamped = async || {
             let result = compute.await;
             (Instant::now(), result)
@@ -56,7 +56,7 @@ impl<T: Clone> ProbeResultCache<T> {
         slot.result.get_or_init(stamped).await.1.clone()
     }
 
-    fn fresh_or_new_slot(
+    fn reuse_or_create_slot(
         &self,
         key: [u8; 32],
         ProbeCacheFreshness { began, max_age }: ProbeCacheFreshness,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramGrant};
+use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
 use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 
 /// The failure for a program that timed out.
@@ -18,13 +18,13 @@ pub fn timeout_failure(program: &SiteProgram) -> DeviceCheckFailure {
 
 /// Runs a program for one device. An error means that the program did not start.
 pub async fn run_site_program(
-    (program, grant): (&SiteProgram, &SiteProgramGrant),
+    (program, grant): (&SiteProgram, &SiteProgramExecPermission),
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let argv: Result<Vec<_>, _> =
-        program.argv.iter().map(|word| target.expand_template(word, placeholders)).collect();
+        program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
     let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
     // Placeholders such as the reason are caller input, so they must not inject options.
     if argv
@@ -57,7 +57,7 @@ pub async fn run_site_program(
 }
 
 async fn run_locally(
-    (program, grant): (&SiteProgram, &SiteProgramGrant),
+    (program, grant): (&SiteProgram, &SiteProgramExecPermission),
     argv: &[String],
     target: &ProbeTarget,
     logins: &DeviceCredentials,

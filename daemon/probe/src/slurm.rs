@@ -1,7 +1,7 @@
 //! Queries all Slurm nodes with one `sinfo` and one `squeue` call, and drains or resumes a node
 //! with `scontrol`.
 
-use crate::action_progress::{DeviceActionCompletedResult, print_progress};
+use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
 use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::pdu::{PowerFeed, SnmpOutletOidAndValues};
+use tiebeam_devices::pdu::{ResolvedPduOutlet, SnmpOutletOidAndValues};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// The timeout for one response.
@@ -20,7 +20,7 @@ fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> 
 /// Reads the outlet's power state. A value that is neither on nor off is an error, because it could
 /// not confirm a switch.
 pub async fn read_outlet(
-    feed: &PowerFeed,
+    feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
 ) -> Result<PowerRequest, DeviceCheckFailure> {
     let SnmpOutletOidAndValues { oid, on, off, .. } = &feed.status;
@@ -38,7 +38,7 @@ pub async fn read_outlet(
 
 /// Switches a PDU outlet on or off with an SNMP set request.
 pub async fn switch_outlet(
-    feed: &PowerFeed,
+    feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
     to: PowerRequest,
 ) -> Result<(), DeviceCheckFailure> {
@@ -48,7 +48,7 @@ pub async fn switch_outlet(
 }
 
 async fn get_or_set_oid(
-    feed: &PowerFeed,
+    feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,

@@ -13,7 +13,7 @@ const POSITIONS_MAX: usize = 64;
 
 /// A snapshot's position in the log and in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotPosition {
+pub struct SnapshotCompactionPoint {
     /// Index of the last entry that the snapshot covers.
     pub index: u64,
     /// The newest history record that was archived by the entries up to `index`.
@@ -30,21 +30,25 @@ pub struct DurableHistoryRange {
 }
 
 #[derive(Clone, Debug)]
-pub struct CompactionPlanner {
+pub struct RaftLogCompactionPlanner {
     own_id: u64,
     /// Snapshots that the log has not been compacted to yet, oldest first. The log always retains
     /// the entries after the second newest snapshot.
-    positions: VecDeque<SnapshotPosition>,
+    positions: VecDeque<SnapshotCompactionPoint>,
     compacted_to: u64,
     durable_ranges: BTreeMap<u64, DurableHistoryRange>,
 }
 
-impl CompactionPlanner {
+impl RaftLogCompactionPlanner {
     /// Creates the compaction state for a log that begins after index `floor`. The `snapshot`
     /// recovered at startup counts as a compaction candidate. Otherwise a node that restarts often
     /// would never compact its log.
-    pub fn new(own_id: u64, floor: u64, snapshot: SnapshotPosition) -> CompactionPlanner {
-        CompactionPlanner {
+    pub fn new(
+        own_id: u64,
+        floor: u64,
+        snapshot: SnapshotCompactionPoint,
+    ) -> RaftLogCompactionPlanner {
+        RaftLogCompactionPlanner {
             own_id,
             positions: VecDeque::from([snapshot]),
             compacted_to: floor,
@@ -54,7 +58,7 @@ impl CompactionPlanner {
 
     /// Records a new local snapshot. All records that it covers must be durable in this node's
     /// history.
-    pub fn on_snapshot_taken(&mut self, position: SnapshotPosition) {
+    pub fn on_snapshot_taken(&mut self, position: SnapshotCompactionPoint) {
         if self.positions.back().is_some_and(|newest| newest.index >= position.index) {
             return;
         }
@@ -65,19 +69,22 @@ impl CompactionPlanner {
     }
 
     /// Records that a snapshot from the leader has replaced the log.
-    pub fn on_snapshot_installed(&mut self, position: SnapshotPosition) {
+    pub fn on_snapshot_installed(&mut self, position: SnapshotCompactionPoint) {
         self.positions = VecDeque::from([position]);
         self.compacted_to = position.index;
     }
 
     /// Updates the range of history records that is durable on each member, by raft id.
-    pub fn on_durable_ranges(&mut self, ranges: BTreeMap<u64, DurableHistoryRange>) {
+    pub fn set_durable_history_ranges(&mut self, ranges: BTreeMap<u64, DurableHistoryRange>) {
         self.durable_ranges = ranges;
     }
 
     /// Returns the position up to which the log should be compacted, or `None` if nothing new can
     /// be dropped.
-    pub fn next_target(&mut self, voters: &BTreeSet<u64>) -> Option<SnapshotPosition> {
+    pub fn take_compaction_target(
+        &mut self,
+        voters: &BTreeSet<u64>,
+    ) -> Option<SnapshotCompactionPoint> {
         let older = self.positions.len().saturating_sub(1);
         let nth = (0..older).rev().find(|nth| {
             self.positions.get(*nth).is_some_and(|place| self.is_durable_on_majority(place, voters))
@@ -89,7 +96,7 @@ impl CompactionPlanner {
 
     /// Number of log entries that are retained only because no majority has their history records
     /// on disk yet.
-    pub fn blocked_entry_count(&self) -> u64 {
+    pub fn entries_awaiting_history_quorum(&self) -> u64 {
         let older = self.positions.len().checked_sub(2).and_then(|nth| self.positions.get(nth));
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))
     }
@@ -100,7 +107,11 @@ impl CompactionPlanner {
     /// records. Older records do not matter, because keeping the log could not restore them. Gaps
     /// come only from installing a snapshot, so all gaps of this node lie before its first log
     /// entry.
-    fn is_durable_on_majority(&self, position: &SnapshotPosition, voters: &BTreeSet<u64>) -> bool {
+    fn is_durable_on_majority(
+        &self,
+        position: &SnapshotCompactionPoint,
+        voters: &BTreeSet<u64>,
+    ) -> bool {
         let own_from = self.durable_ranges.get(&self.own_id).map(|held| held.from);
         let has = |voter: &&u64| {
             let held = self.durable_ranges.get(voter).copied().unwrap_or_default();
@@ -115,54 +126,60 @@ impl CompactionPlanner {
 mod tests {
     use super::*;
 
-    fn position_at(index: u64, record: u64) -> SnapshotPosition {
-        SnapshotPosition { index, record }
+    fn position_at(index: u64, record: u64) -> SnapshotCompactionPoint {
+        SnapshotCompactionPoint { index, record }
     }
 
-    fn report_ranges(prefix: &mut CompactionPlanner, held: [(u64, u64, u64); 3]) {
-        prefix.on_durable_ranges(
+    fn report_ranges(prefix: &mut RaftLogCompactionPlanner, held: [(u64, u64, u64); 3]) {
+        prefix.set_durable_history_ranges(
             held.into_iter().map(|(id, from, to)| (id, DurableHistoryRange { from, to })).collect(),
         );
     }
 
-    fn compact(prefix: &mut CompactionPlanner, voters: &BTreeSet<u64>) -> Option<u64> {
-        prefix.next_target(voters).map(|place| place.index)
+    fn compact(prefix: &mut RaftLogCompactionPlanner, voters: &BTreeSet<u64>) -> Option<u64> {
+        prefix.take_compaction_target(voters).map(|place| place.index)
     }
 
     #[test]
     fn a_prefix_is_dropped_when_a_majority_has_its_records() {
         let voters = BTreeSet::from([1, 2, 3]);
-        let mut prefix = CompactionPlanner::new(1, 5, position_at(10, 4));
+        let mut prefix = RaftLogCompactionPlanner::new(1, 5, position_at(10, 4));
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
+            (compact(&mut prefix, &voters), prefix.entries_awaiting_history_quorum()),
             (None, 0),
             "two are kept"
         );
         prefix.on_snapshot_taken(position_at(20, 8));
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
+            (compact(&mut prefix, &voters), prefix.entries_awaiting_history_quorum()),
             (None, 5),
             "nobody said a word"
         );
         report_ranges(&mut prefix, [(1, 1, 8), (2, 1, 3), (3, 0, 0)]);
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
+            (compact(&mut prefix, &voters), prefix.entries_awaiting_history_quorum()),
             (None, 5),
             "3 of 4 records"
         );
         prefix.on_snapshot_taken(position_at(30, 9));
-        assert_eq!(prefix.blocked_entry_count(), 15);
+        assert_eq!(prefix.entries_awaiting_history_quorum(), 15);
         report_ranges(&mut prefix, [(1, 1, 9), (2, 1, 4), (3, 0, 0)]);
-        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entry_count()), (Some(10), 10));
+        assert_eq!(
+            (compact(&mut prefix, &voters), prefix.entries_awaiting_history_quorum()),
+            (Some(10), 10)
+        );
         report_ranges(&mut prefix, [(1, 1, 9), (2, 1, 8), (3, 1, 9)]);
-        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entry_count()), (Some(20), 0));
+        assert_eq!(
+            (compact(&mut prefix, &voters), prefix.entries_awaiting_history_quorum()),
+            (Some(20), 0)
+        );
         assert_eq!(compact(&mut prefix, &voters), None, "once");
     }
 
     #[test]
     fn a_member_with_a_gap_counts_when_it_has_what_this_node_has() {
         let voters = BTreeSet::from([1, 2, 3]);
-        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
+        let mut prefix = RaftLogCompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(20, 8));
         report_ranges(&mut prefix, [(1, 1, 8), (2, 3, 8), (3, 5, 8)]);
         assert_eq!(
@@ -183,14 +200,14 @@ mod tests {
     /// previous snapshot.
     #[test]
     fn a_repeated_snapshot_counts_once() {
-        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
+        let mut prefix = RaftLogCompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(10, 4));
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1])), None);
     }
 
     #[test]
     fn a_single_voter_compacts_alone_and_learners_do_not_count() {
-        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
+        let mut prefix = RaftLogCompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(20, 8));
         report_ranges(&mut prefix, [(1, 1, 8), (2, 1, 8), (3, 1, 8)]);
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1, 4, 5])), None, "2 and 3 are learners");
@@ -199,12 +216,12 @@ mod tests {
 
     #[test]
     fn pending_snapshot_positions_are_bounded() {
-        let mut prefix = CompactionPlanner::new(1, 0, position_at(0, 0));
+        let mut prefix = RaftLogCompactionPlanner::new(1, 0, position_at(0, 0));
         for index in 1..10_000 {
             prefix.on_snapshot_taken(position_at(index, index));
         }
         assert!(prefix.positions.len() <= POSITIONS_MAX);
-        assert_eq!(prefix.blocked_entry_count(), 9_998);
+        assert_eq!(prefix.entries_awaiting_history_quorum(), 9_998);
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1])), Some(9_998));
     }
 }

@@ -149,7 +149,7 @@ impl RaftMemberChange {
 /// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
 /// proposer's context bytes.
 pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), RaftMemberChangeError> {
-    let raw = decode_raw_change(payload)?;
+    let raw = decode_conf_change_proto(payload)?;
     let [single] = raw.get_changes() else { return Err(RaftMemberChangeError::Unreadable) };
     let change = match single.get_change_type() {
         ConfChangeType::AddNode => RaftMemberChange::AddVoter(single.node_id),
@@ -159,7 +159,9 @@ pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), RaftM
     Ok((change, raw.context))
 }
 
-pub(crate) fn decode_raw_change(payload: &Bytes) -> Result<ConfChangeV2, RaftMemberChangeError> {
+pub(crate) fn decode_conf_change_proto(
+    payload: &Bytes,
+) -> Result<ConfChangeV2, RaftMemberChangeError> {
     let mut raw = ConfChangeV2::default();
     raw.merge_from_bytes(payload).map_err(|_| RaftMemberChangeError::Unreadable)?;
     Ok(raw)

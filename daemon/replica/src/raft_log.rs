@@ -24,13 +24,15 @@ mod tests;
 
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
 use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
-pub use error::{CorruptionReason, LogCorruption, LogError, RaftLogFinding, RaftLogFindingKind};
-use segment_allocator::{PreparedSegment, RaftSegmentAllocator};
+pub use error::{
+    RaftLogCorruption, RaftLogCorruptionReason, RaftLogError, RaftLogFinding, RaftLogFindingKind,
+};
+use segment_allocator::{PreallocatedRaftSegment, RaftSegmentAllocator};
 use segment_format::{
     HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RaftLogRecordEncoder,
     RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
 };
-use segment_scan::{LogScan, ScannedSegment};
+use segment_scan::{RaftLogScan, ScannedRaftLogSegment};
 use std::collections::VecDeque;
 
 /// Settings of the raft log: the segment sizes, and how often a segment's header is updated.
@@ -59,7 +61,7 @@ impl Default for RaftLogSettings {
 
 /// The contents of the log as recovered at startup.
 #[derive(Debug, Clone, Default)]
-pub struct RecoveredLog {
+pub struct RecoveredRaftLog {
     /// The last hard state. Its commit index never exceeds the index of the last entry.
     pub hard_state: HardState,
     /// Position before the first entry.
@@ -71,7 +73,7 @@ pub struct RecoveredLog {
     pub torn_bytes: u64,
 }
 
-impl RecoveredLog {
+impl RecoveredRaftLog {
     /// Position of the last entry.
     pub fn last_position(&self) -> LogPosition {
         self.entries.last().map_or(self.floor, RaftLogEntry::position)
@@ -82,12 +84,12 @@ impl RecoveredLog {
 #[derive(Debug)]
 // The value is created once at startup and destructured immediately, so boxing would gain nothing.
 #[allow(clippy::large_enum_variant)]
-pub enum LogOpenResult<D> {
+pub enum RaftLogOpenResult<D> {
     /// All acknowledged data is present.
-    Intact(RaftLogWriter<D>, RecoveredLog),
+    Intact(RaftLogWriter<D>, RecoveredRaftLog),
     /// Acknowledged data is lost. The intact prefix may be read, but nothing may be written and the
     /// node must not vote.
-    Damaged(LogCorruption, RecoveredLog),
+    Damaged(RaftLogCorruption, RecoveredRaftLog),
 }
 
 /// Counters for metrics.
@@ -166,17 +168,17 @@ impl<D: Disk> RaftLogWriter<D> {
         folder: &str,
         settings: RaftLogSettings,
         rng: Box<dyn Rng>,
-    ) -> Result<LogOpenResult<D>, LogError> {
-        let failed = |source| LogError::Open { folder: folder.to_owned(), source };
+    ) -> Result<RaftLogOpenResult<D>, RaftLogError> {
+        let failed = |source| RaftLogError::Open { folder: folder.to_owned(), source };
         disk.create_folder(folder).map_err(failed)?;
         let mut found = segment_scan::scan_segments(&mut disk, folder).map_err(failed)?;
         let recovered = take_recovered_log(&mut found);
         if let Some(damage) = found.damage.take() {
-            return Ok(LogOpenResult::Damaged(damage, recovered));
+            return Ok(RaftLogOpenResult::Damaged(damage, recovered));
         }
         let log = Self::resume_from_scan(disk, folder, settings, rng, found, &recovered)
             .map_err(failed)?;
-        Ok(LogOpenResult::Intact(log, recovered))
+        Ok(RaftLogOpenResult::Intact(log, recovered))
     }
 
     fn resume_from_scan(
@@ -184,8 +186,8 @@ impl<D: Disk> RaftLogWriter<D> {
         folder: &str,
         settings: RaftLogSettings,
         mut rng: Box<dyn Rng>,
-        mut found: LogScan,
-        recovered: &RecoveredLog,
+        mut found: RaftLogScan,
+        recovered: &RecoveredRaftLog,
     ) -> Result<Self, DiskError> {
         // Sync before continuing, because the file names and log records that a killed process left
         // behind may not be on disk yet.
@@ -193,7 +195,7 @@ impl<D: Disk> RaftLogWriter<D> {
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
         let mut allocator =
             RaftSegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
-        allocator.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
+        allocator.adopt_spare_files(&mut disk, std::mem::take(&mut found.spares))?;
         let open_at = found.segments.iter().rposition(|one| one.linked).unwrap_or(0);
         let after = found.segments.split_off(open_at.min(found.segments.len()));
         let mut after = after.into_iter();
@@ -215,7 +217,7 @@ impl<D: Disk> RaftLogWriter<D> {
         let mut sealed = VecDeque::new();
         for one in found.segments {
             previous = (one.end, one.chain);
-            let ScannedSegment { path, sequence, file_len, max_index, .. } = one;
+            let ScannedRaftLogSegment { path, sequence, file_len, max_index, .. } = one;
             sealed.push_back(SealedRaftLogSegment { path, sequence, file_len, max_index });
         }
         let mut log = RaftLogWriter {
@@ -260,21 +262,21 @@ impl<D: Disk> RaftLogWriter<D> {
     ///
     /// Panics if the entries do not continue the log. That is a bug in the node, and must not be
     /// persisted.
-    pub fn append(&mut self, batch: &RaftLogWriteBatch) -> Result<(), LogError> {
+    pub fn append(&mut self, batch: &RaftLogWriteBatch) -> Result<(), RaftLogError> {
         if self.poisoned {
-            return Err(LogError::Poisoned);
+            return Err(RaftLogError::Poisoned);
         }
         self.assert_continues_log(batch);
         // Set the flag first, so that any early return or panic leaves the log poisoned.
         self.poisoned = true;
         self.write_batch(batch).map_err(|source| {
             let path = self.current.path.clone();
-            LogError::Append { path, source }
+            RaftLogError::Append { path, source }
         })?;
         if batch.must_sync {
             self.sync_active_segment().map_err(|source| {
                 let path = self.current.path.clone();
-                LogError::Persist { path, source }
+                RaftLogError::Persist { path, source }
             })?;
         }
         self.counters.groups += 1;
@@ -284,9 +286,9 @@ impl<D: Disk> RaftLogWriter<D> {
 
     /// Drops segments that hold only entries up to `index` (which a durable snapshot covers).
     /// Returns how many were dropped.
-    pub fn compact_to(&mut self, index: u64) -> Result<usize, LogError> {
+    pub fn compact_to(&mut self, index: u64) -> Result<usize, RaftLogError> {
         if self.poisoned {
-            return Err(LogError::Poisoned);
+            return Err(RaftLogError::Poisoned);
         }
         let droppable = self.sealed.front().is_some_and(|oldest| oldest.max_index <= index);
         if droppable && self.current.unsynced {
@@ -295,7 +297,7 @@ impl<D: Disk> RaftLogWriter<D> {
             self.poisoned = true;
             self.sync_active_segment().map_err(|source| {
                 let path = self.current.path.clone();
-                LogError::Persist { path, source }
+                RaftLogError::Persist { path, source }
             })?;
             self.poisoned = false;
         }
@@ -304,12 +306,12 @@ impl<D: Disk> RaftLogWriter<D> {
             if oldest.max_index > index {
                 break;
             }
-            self.disk.crash_point("log.compact.before").map_err(LogError::Compact)?;
+            self.disk.crash_point("log.compact.before").map_err(RaftLogError::Compact)?;
             self.allocator
                 .recycle_or_remove(&mut self.disk, &oldest.path, oldest.sequence, oldest.file_len)
-                .map_err(LogError::Compact)?;
+                .map_err(RaftLogError::Compact)?;
             self.sealed.pop_front();
-            self.disk.crash_point("log.compact.after").map_err(LogError::Compact)?;
+            self.disk.crash_point("log.compact.after").map_err(RaftLogError::Compact)?;
             dropped += 1;
         }
         Ok(dropped)
@@ -317,13 +319,13 @@ impl<D: Disk> RaftLogWriter<D> {
 
     /// Does one bounded step of preallocating the next segment (at most 1 MiB of zeros, or one
     /// sync). Call it while no batch is waiting, until it returns false. An error loses no data.
-    pub fn preallocate_step(&mut self) -> Result<bool, LogError> {
+    pub fn preallocate_step(&mut self) -> Result<bool, RaftLogError> {
         if self.poisoned {
-            return Err(LogError::Poisoned);
+            return Err(RaftLogError::Poisoned);
         }
         self.allocator
             .preallocate_step(&mut self.disk, self.rng.as_mut())
-            .map_err(LogError::Prepare)
+            .map_err(RaftLogError::Prepare)
     }
 
     /// Position of the last entry written.
@@ -470,8 +472,8 @@ impl<D: Disk> RaftLogWriter<D> {
 }
 
 impl ActiveRaftLogSegment {
-    fn from_prepared(segment: PreparedSegment, capacity: u64) -> ActiveRaftLogSegment {
-        let PreparedSegment { file, path, sequence, file_len, head, head_slot } = segment;
+    fn from_prepared(segment: PreallocatedRaftSegment, capacity: u64) -> ActiveRaftLogSegment {
+        let PreallocatedRaftSegment { file, path, sequence, file_len, head, head_slot } = segment;
         ActiveRaftLogSegment {
             file,
             path,
@@ -490,7 +492,7 @@ impl ActiveRaftLogSegment {
 
     fn reopen<D: Disk>(
         disk: &mut D,
-        found: ScannedSegment,
+        found: ScannedRaftLogSegment,
         settings: &RaftLogSettings,
     ) -> Result<ActiveRaftLogSegment, DiskError> {
         let end = found.end;
@@ -509,20 +511,20 @@ impl ActiveRaftLogSegment {
 
 fn open_scanned_segment<D: Disk>(
     disk: &mut D,
-    found: ScannedSegment,
-) -> Result<PreparedSegment, DiskError> {
+    found: ScannedRaftLogSegment,
+) -> Result<PreallocatedRaftSegment, DiskError> {
     let file = disk.open(&found.path, OpenMode::Write)?;
-    let ScannedSegment { path, sequence, file_len, head, head_slot, .. } = found;
-    Ok(PreparedSegment { file, path, sequence, file_len, head, head_slot })
+    let ScannedRaftLogSegment { path, sequence, file_len, head, head_slot, .. } = found;
+    Ok(PreallocatedRaftSegment { file, path, sequence, file_len, head, head_slot })
 }
 
-fn take_recovered_log(found: &mut LogScan) -> RecoveredLog {
+fn take_recovered_log(found: &mut RaftLogScan) -> RecoveredRaftLog {
     let replay = std::mem::take(&mut found.replay);
     let last = replay.last_position().index;
     let mut hard_state = replay.hard_state;
     // A torn batch may have persisted its hard state but not its entries.
     hard_state.commit = hard_state.commit.min(last);
-    RecoveredLog {
+    RecoveredRaftLog {
         hard_state,
         floor: replay.floor,
         entries: replay.entries,
@@ -536,16 +538,16 @@ fn take_recovered_log(found: &mut LogScan) -> RecoveredLog {
 pub fn read_intact_prefix<D: Disk>(
     disk: &mut D,
     folder: &str,
-) -> Result<(RecoveredLog, Option<LogCorruption>), LogError> {
+) -> Result<(RecoveredRaftLog, Option<RaftLogCorruption>), RaftLogError> {
     let mut found = segment_scan::scan_segments(disk, folder)
-        .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
+        .map_err(|source| RaftLogError::Open { folder: folder.to_owned(), source })?;
     let damage = found.damage.take();
     Ok((take_recovered_log(&mut found), damage))
 }
 
 /// Checks the log in `folder` without changing anything.
-pub fn verify<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<RaftLogFinding>, LogError> {
+pub fn verify<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<RaftLogFinding>, RaftLogError> {
     let found = segment_scan::scan_segments(disk, folder)
-        .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
+        .map_err(|source| RaftLogError::Open { folder: folder.to_owned(), source })?;
     Ok(found.findings)
 }

@@ -15,11 +15,11 @@
 //! a peer or a client can trigger these panics, because [`RaftNode::receive_input`] filters
 //! messages.
 
-mod apply_gate;
 mod campaign;
 #[cfg(test)]
 mod chaos_test;
 mod conf_change;
+mod conf_change_barrier;
 mod disk_stall;
 mod input_output;
 mod leader_priority;
@@ -43,17 +43,17 @@ pub use input_output::{
     OutgoingRaftMessage, RaftHaltReason, RaftNodeInput, RaftNodeOutput, RaftNodeStatus,
     RaftPeerProgress, RaftRefusalReason, RaftRoleTermAndLeader, Role,
 };
-use memory_storage::MemStorage;
+use memory_storage::InMemoryRaftStorage;
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
-use read_index::PendingReads;
+use read_index::PendingLinearizableReads;
 pub use settings::{RaftNodeError, RaftNodeSettings};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A batch that the log writer has not confirmed yet, and the messages that wait for it.
 #[derive(Debug)]
-struct UnconfirmedRaftBatch {
+struct UnpersistedRaftBatch {
     group: u64,
     /// The tick at which the batch was passed to the log writer.
     since: u64,
@@ -65,9 +65,9 @@ struct UnconfirmedRaftBatch {
 /// A node of the raft group.
 pub struct RaftNode {
     settings: RaftNodeSettings,
-    raw: RawNode<MemStorage>,
+    raw: RawNode<InMemoryRaftStorage>,
     membership: Membership,
-    unpersisted: VecDeque<UnconfirmedRaftBatch>,
+    unpersisted: VecDeque<UnpersistedRaftBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
     /// The last index that the caller has applied. A snapshot may be applied before its log reset
@@ -85,7 +85,7 @@ pub struct RaftNode {
     /// batch that persists their commit index.
     held_entries: VecDeque<(u64, Vec<RaftLogEntry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
-    reads: PendingReads,
+    reads: PendingLinearizableReads,
     ticks: u64,
     /// Number of elections that this node has started.
     elections: u64,
@@ -127,16 +127,16 @@ impl RaftNode {
         }
         // The commit index is not synced, so it may be lower than the snapshot's index. Raft would
         // panic in that case.
-        let proven = apply_gate::inferred_commit_index(&entries);
+        let proven = conf_change_barrier::inferred_commit_index(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;
-        let mut tail = MemStorage::new(floor, &entries, hard_state, membership.clone());
+        let mut tail = InMemoryRaftStorage::new(floor, &entries, hard_state, membership.clone());
         tail.set_snapshot(snapshot.position, &membership, Bytes::new());
         let raw = RawNode::new(&settings.to_raft_config(snapshot_index), tail, &new_raft_logger())
             .map_err(RaftNodeError::Raft)?;
         let election = settings.election_ticks_max() as u64;
         let mut node = RaftNode {
-            reads: PendingReads::new(
+            reads: PendingLinearizableReads::new(
                 settings.run_nonce,
                 2 * settings.heartbeat_tick as u64,
                 5 * election,
@@ -370,8 +370,8 @@ impl RaftNode {
             self.raw.on_persist_ready(ready);
         }
         self.emit_messages(messages);
-        self.release_held_entries(group);
-        self.advance_raft_applied();
+        self.emit_deferred_entries(group);
+        self.report_applied_to_raft();
         self.campaign_if_only_voter();
     }
 
@@ -379,13 +379,13 @@ impl RaftNode {
         let first = self.conf_waiting.first_key_value().map(|(index, _)| *index);
         assert!(first.is_none_or(|first| first > index), "ConfApplied comes before Applied");
         self.applied = self.applied.max(index);
-        self.advance_raft_applied();
+        self.report_applied_to_raft();
         self.campaign_if_only_voter();
     }
 
     /// Reports the applied index to raft, capped at the persisted index. Raft panics if the applied
     /// index exceeds the persisted index.
-    fn advance_raft_applied(&mut self) {
+    fn report_applied_to_raft(&mut self) {
         let log = &self.raw.raft.raft_log;
         let index = self.applied.min(log.persisted);
         if index > log.applied {
@@ -470,7 +470,7 @@ impl RaftNode {
         {
             return self.halt(RaftHaltReason::LogsDiffer { index });
         }
-        if let Err(error) = self.step_raft(message) {
+        if let Err(error) = self.step_with_vote_priority(message) {
             // This happens for a response from a member that has been removed, or for a dropped
             // read.
             tracing::debug!(from, ?kind, %error, "raft did not take a message");

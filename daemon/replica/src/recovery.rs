@@ -8,8 +8,8 @@ use crate::io_traits::{Disk, Rng};
 use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::Membership;
 use crate::raft_log::{
-    self, LogCorruption, LogError, LogOpenResult, RaftLogFinding, RaftLogSettings, RaftLogWriter,
-    RecoveredLog,
+    self, RaftLogCorruption, RaftLogError, RaftLogFinding, RaftLogOpenResult, RaftLogSettings,
+    RaftLogWriter, RecoveredRaftLog,
 };
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
@@ -58,7 +58,7 @@ pub enum RaftRecoveryError {
     Empty,
     /// Acknowledged data is lost. The node must not vote.
     #[error("the log is damaged: {damage}")]
-    Damaged { damage: LogCorruption, intact: Box<RecoveredLog> },
+    Damaged { damage: RaftLogCorruption, intact: Box<RecoveredRaftLog> },
     /// There is a snapshot but no log, so this node's acknowledged entries and its vote are lost.
     #[error("the log is gone, the newest snapshot is at index {snapshot}")]
     LogLost {
@@ -75,7 +75,7 @@ pub enum RaftRecoveryError {
     },
     /// The log could not be opened or written.
     #[error("the log could not be recovered")]
-    Log(#[source] LogError),
+    Log(#[source] RaftLogError),
     /// A snapshot could not be read or written.
     #[error("the snapshots could not be recovered")]
     Snapshot(#[source] SnapshotError),
@@ -96,8 +96,8 @@ pub fn bootstrap<D: Disk + Clone>(
     let opened = RaftLogWriter::open(disk.clone(), LOG_FOLDER, settings, rng)
         .map_err(RaftRecoveryError::Log)?;
     let mut log = match opened {
-        LogOpenResult::Intact(log, _) => log,
-        LogOpenResult::Damaged(damage, intact) => {
+        RaftLogOpenResult::Intact(log, _) => log,
+        RaftLogOpenResult::Damaged(damage, intact) => {
             return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
@@ -129,8 +129,8 @@ pub fn recover_data_folder<D: Disk + Clone>(
     let opened = RaftLogWriter::open(disk.clone(), LOG_FOLDER, settings, rng)
         .map_err(RaftRecoveryError::Log)?;
     let (mut log, found) = match opened {
-        LogOpenResult::Intact(log, found) => (log, found),
-        LogOpenResult::Damaged(damage, intact) => {
+        RaftLogOpenResult::Intact(log, found) => (log, found),
+        RaftLogOpenResult::Damaged(damage, intact) => {
             return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
@@ -160,11 +160,11 @@ pub fn recover_data_folder<D: Disk + Clone>(
 fn align_log_with_snapshot<D: Disk>(
     disk: &mut D,
     log: &mut RaftLogWriter<D>,
-    found: RecoveredLog,
+    found: RecoveredRaftLog,
     snapshot: SnapshotMeta,
 ) -> Result<RaftNodeStartState, RaftRecoveryError> {
     let position = snapshot.position;
-    let RecoveredLog { mut hard_state, floor, entries, .. } = found;
+    let RecoveredRaftLog { mut hard_state, floor, entries, .. } = found;
     let in_log = match position.index - floor.index {
         0 => Some(floor),
         nth => entries.get(nth as usize - 1).map(RaftLogEntry::position),
@@ -197,12 +197,12 @@ pub fn write_replacement_log<D: Disk>(
     folder: &str,
     settings: RaftLogSettings,
     rng: Box<dyn Rng>,
-    content: &RecoveredLog,
+    content: &RecoveredRaftLog,
 ) -> Result<(), RaftRecoveryError> {
     let mut log =
         match RaftLogWriter::open(disk, folder, settings, rng).map_err(RaftRecoveryError::Log)? {
-            LogOpenResult::Intact(log, _) => log,
-            LogOpenResult::Damaged(damage, intact) => {
+            RaftLogOpenResult::Intact(log, _) => log,
+            RaftLogOpenResult::Damaged(damage, intact) => {
                 return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
             }
         };
@@ -238,7 +238,7 @@ pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<RaftLogFinding>, RaftRecovery
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         match snapshot::read_and_verify(disk, &format!("{SNAPSHOT_FOLDER}/{name}")) {
             Ok(_) => {}
-            Err(error) => match error.to_finding() {
+            Err(error) => match error.to_corruption_finding() {
                 Some(finding) => findings.push(finding),
                 None => return Err(RaftRecoveryError::Snapshot(error)),
             },
@@ -250,7 +250,7 @@ pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<RaftLogFinding>, RaftRecovery
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+    use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
     use crate::log_types::EntryKind;
     use crate::raft_log::RaftLogFindingKind;
     use crate::snapshot::{save, snapshot_path};
@@ -311,7 +311,7 @@ mod tests {
             disk.crash_after_mutations(calls);
             let first = initial_snapshot_meta(65_537);
             let done = bootstrap(disk.clone(), settings(), rng(), first.clone(), b"first").is_ok();
-            disk.crash_and_restart(CrashMode::Random(calls));
+            disk.crash_and_restart(SimulatedCrashMode::Random(calls));
             match recover_data_folder(disk.clone(), settings(), rng()) {
                 Ok(_) => continue,
                 Err(RaftRecoveryError::Empty) if !done => {}
@@ -328,9 +328,9 @@ mod tests {
             let disk = disk_with_entries();
             disk.crash_after_mutations(calls);
             let taken = save(disk.clone(), SNAPSHOT_FOLDER, meta(50, 2), b"fifty").is_ok();
-            disk.crash_and_restart(CrashMode::Kill);
+            disk.crash_and_restart(SimulatedCrashMode::Kill);
             let first = recover_data_folder(disk.clone(), settings(), rng()).unwrap().body;
-            disk.crash_and_restart(CrashMode::LoseAll);
+            disk.crash_and_restart(SimulatedCrashMode::LoseAll);
             let again = recover_data_folder(disk.clone(), settings(), rng());
             let again = again.unwrap_or_else(|error| panic!("after {calls} calls: {error}")).body;
             assert!(first == again || !taken, "after {calls} calls");

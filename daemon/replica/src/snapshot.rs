@@ -85,7 +85,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// The finding for a snapshot that is corrupt or unreadable.
-    pub fn to_finding(&self) -> Option<RaftLogFinding> {
+    pub fn to_corruption_finding(&self) -> Option<RaftLogFinding> {
         let (path, what) = match self {
             Self::Damaged { path, reason: what } => {
                 (path, format!("the snapshot is damaged: {what}"))
@@ -139,7 +139,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let failed = |source| SnapshotError::Write { path: temporary.clone(), source };
         disk.create_folder(folder).map_err(failed)?;
         let names = disk.list_files(folder).map_err(failed)?;
-        remove_files(&mut disk, folder, names.iter().filter(|name| is_unfinished(name)))
+        remove_files(&mut disk, folder, names.iter().filter(|name| is_temporary_file_name(name)))
             .map_err(failed)?;
         let file = disk.open(&temporary, OpenMode::Create).map_err(failed)?;
         Ok(SnapshotWriter {
@@ -187,7 +187,7 @@ impl<D: Disk> SnapshotWriter<D> {
     }
 
     fn sync_and_rename(&mut self, path: &str) -> Result<(), DiskError> {
-        let head = encode_head(&self.meta, self.body_bytes);
+        let head = encode_header(&self.meta, self.body_bytes);
         self.disk.write_at(self.file, 0, &head)?;
         self.disk.crash_point("snapshot.sync.before")?;
         self.disk.sync(self.file)?;
@@ -242,14 +242,14 @@ pub fn load_newest_intact<D: Disk>(
 ) -> Result<SnapshotLoadResult, SnapshotError> {
     let mut loaded = SnapshotLoadResult::default();
     let mut read_error = None;
-    for index in list_indices(disk, folder)?.into_iter().rev() {
+    for index in list_snapshot_indices(disk, folder)?.into_iter().rev() {
         match read_and_verify(disk, &snapshot_path(folder, index)) {
             Ok(snapshot) => {
                 loaded.snapshot = Some(snapshot);
                 return Ok(loaded);
             }
             Err(error) => {
-                let Some(finding) = error.to_finding() else { return Err(error) };
+                let Some(finding) = error.to_corruption_finding() else { return Err(error) };
                 loaded.findings.push(finding);
                 if let SnapshotError::Read { .. } = error {
                     read_error = Some(error);
@@ -265,7 +265,7 @@ pub fn oldest_retained_index<D: Disk>(
     disk: &mut D,
     folder: &str,
 ) -> Result<Option<u64>, SnapshotError> {
-    Ok(list_indices(disk, folder)?.first().copied())
+    Ok(list_snapshot_indices(disk, folder)?.first().copied())
 }
 
 /// Reads one snapshot file and verifies its header and all chunk checksums.
@@ -278,7 +278,7 @@ pub fn read_and_verify<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, Sn
         SnapshotDefect::Format(found) => SnapshotError::Format { path: path.to_owned(), found },
     };
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let content = read_content(disk, file);
+    let content = read_and_decode_file(disk, file);
     disk.close(file);
     content.map_err(failed)?.map_err(unusable)
 }
@@ -290,13 +290,16 @@ enum SnapshotDefect {
 
 type DecodedSnapshot = Result<Snapshot, SnapshotDefect>;
 
-fn read_content<D: Disk>(disk: &mut D, file: OpenFileHandle) -> Result<DecodedSnapshot, DiskError> {
+fn read_and_decode_file<D: Disk>(
+    disk: &mut D,
+    file: OpenFileHandle,
+) -> Result<DecodedSnapshot, DiskError> {
     let file_len = disk.file_len(file)?;
     let mut head = vec![0; HEAD_BYTES];
     if disk.read_at(file, 0, &mut head)? < HEAD_BYTES {
         return Ok(Err(SnapshotDefect::Damaged("it is shorter than a head")));
     }
-    let Some((meta, body_bytes)) = decode_head(&head) else {
+    let Some((meta, body_bytes)) = decode_header(&head) else {
         return Ok(Err(match format_version(&head) {
             Some(found) if found != FORMAT => SnapshotDefect::Format(found),
             _ => SnapshotDefect::Damaged("its head does not pass"),
@@ -327,7 +330,10 @@ fn chunk_crc(number: u32, bytes: &[u8]) -> u32 {
 }
 
 /// The indices of the snapshots in `folder`, oldest first. The files are not verified.
-pub fn list_indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, SnapshotError> {
+pub fn list_snapshot_indices<D: Disk>(
+    disk: &mut D,
+    folder: &str,
+) -> Result<Vec<u64>, SnapshotError> {
     let names = disk
         .list_files(folder)
         .map_err(|source| SnapshotError::Read { path: folder.to_owned(), source })?;
@@ -344,7 +350,7 @@ fn remove_old_snapshots<D: Disk>(disk: &mut D, folder: &str) -> Result<(), DiskE
     remove_files(disk, folder, old)
 }
 
-fn is_unfinished(name: &str) -> bool {
+fn is_temporary_file_name(name: &str) -> bool {
     name.starts_with("writing-")
 }
 
@@ -361,7 +367,7 @@ fn remove_files<'a, D: Disk>(
     if removed { disk.sync_folder(folder) } else { Ok(()) }
 }
 
-fn encode_head(meta: &SnapshotMeta, body_bytes: u64) -> Vec<u8> {
+fn encode_header(meta: &SnapshotMeta, body_bytes: u64) -> Vec<u8> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     let ids = meta.membership.voters.iter().chain(&meta.membership.learners);
     let head_bytes = HEAD_FIXED + 8 * ids.clone().count() + 4;
@@ -391,7 +397,7 @@ fn format_version(head: &[u8]) -> Option<u32> {
     if is_intact { word(8) } else { None }
 }
 
-fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
+fn decode_header(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
     let word = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?));
     let long = |at: usize| Some(u64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
     let head_bytes = word(12)? as usize;
@@ -414,7 +420,7 @@ fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io_traits::memory_disk::{CrashMode, MemDisk};
+    use crate::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 
     fn meta(index: u64) -> SnapshotMeta {
         let membership = Membership {
@@ -434,7 +440,7 @@ mod tests {
         for (index, bytes) in [(5, 0), (9, CHUNK_BYTES), (12, 2 * CHUNK_BYTES + 17)] {
             save(disk.clone(), "snapshots", meta(index), &body(bytes)).unwrap();
         }
-        disk.crash_and_restart(CrashMode::LoseAll);
+        disk.crash_and_restart(SimulatedCrashMode::LoseAll);
         let loaded = load_newest_intact(&mut disk.clone(), "snapshots").unwrap();
         let snapshot = loaded.snapshot.unwrap();
         assert_eq!(snapshot, Snapshot { meta: meta(12), body: body(2 * CHUNK_BYTES + 17) });
@@ -460,7 +466,7 @@ mod tests {
         let disk = MemDisk::new();
         save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
         save(disk.clone(), "snapshots", meta(9), &body(100)).unwrap();
-        let mut head = encode_head(&meta(9), 100);
+        let mut head = encode_header(&meta(9), 100);
         head[8] = 2;
         let crc_at = HEAD_FIXED + 8 * 3;
         let crc = crc32c::crc32c(&head[..crc_at]).to_le_bytes();
@@ -482,7 +488,7 @@ mod tests {
         disk.set_capacity(None);
         disk.crash_after_mutations(4);
         save(disk.clone(), "snapshots", meta(6), &body(3 * CHUNK_BYTES)).unwrap_err();
-        disk.crash_and_restart(CrashMode::KeepAll);
+        disk.crash_and_restart(SimulatedCrashMode::KeepAll);
         assert!(left_over(), "the stop came while it was written");
         disk.set_capacity(Some(4 * CHUNK_BYTES as u64));
         save(disk.clone(), "snapshots", meta(7), &body(3 * CHUNK_BYTES)).unwrap();
@@ -491,7 +497,11 @@ mod tests {
     #[test]
     fn a_crash_at_any_call_leaves_the_old_or_new_snapshot_intact() {
         for calls in 0..12 {
-            for stop in [CrashMode::LoseAll, CrashMode::KeepAll, CrashMode::Random(calls)] {
+            for stop in [
+                SimulatedCrashMode::LoseAll,
+                SimulatedCrashMode::KeepAll,
+                SimulatedCrashMode::Random(calls),
+            ] {
                 let disk = MemDisk::new();
                 save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
                 disk.crash_after_mutations(calls);

@@ -9,7 +9,7 @@ use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
 use crate::log_types::{EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::{Membership, decode_change};
-use crate::raft_log::{LogError, RaftLogSettings, RaftLogWriter};
+use crate::raft_log::{RaftLogError, RaftLogSettings, RaftLogWriter};
 use crate::raft_node::{
     RaftNode, RaftNodeError, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftNodeStatus,
     RaftRefusalReason,
@@ -73,7 +73,7 @@ pub enum TestDriverError {
     /// A log operation failed. After a failed append, the node halts and acknowledges nothing
     /// further.
     #[error("the log failed")]
-    Log(#[source] LogError),
+    Log(#[source] RaftLogError),
     /// A snapshot failed.
     #[error("a snapshot failed")]
     Snapshot(#[source] SnapshotError),
@@ -337,12 +337,12 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     }
 }
 
-fn map_log_error(error: LogError) -> TestDriverError {
+fn map_log_error(error: RaftLogError) -> TestDriverError {
     match error {
-        LogError::Append { source, .. }
-        | LogError::Persist { source, .. }
-        | LogError::Compact(source)
-        | LogError::Prepare(source)
+        RaftLogError::Append { source, .. }
+        | RaftLogError::Persist { source, .. }
+        | RaftLogError::Compact(source)
+        | RaftLogError::Prepare(source)
             if matches!(source, DiskError::Crashed { .. }) =>
         {
             TestDriverError::Stopped(source)
@@ -367,7 +367,7 @@ mod tests {
     use super::*;
     use crate::io_traits::CRASH_POINTS;
     use crate::io_traits::Rng;
-    use crate::io_traits::memory_disk::CrashMode;
+    use crate::io_traits::memory_disk::SimulatedCrashMode;
     use crate::raft_node::{RaftHaltReason, Role};
 
     /// A state machine that records the applied numbers in order.
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(drive.status().halted, Some(RaftHaltReason::PersistFailed));
         let answers = drive.node.step(RaftNodeInput::Propose { ticket: 3, payload: payload(3) });
         assert!(answers.iter().any(|one| matches!(one, RaftNodeOutput::Refused { ticket: 3, .. })));
-        disk.crash_and_restart(CrashMode::LoseAll);
+        disk.crash_and_restart(SimulatedCrashMode::LoseAll);
         let drive = RaftTestDriver::start(&disk, settings(2), Journal::default()).unwrap();
         assert_eq!(drive.state().0, [1]);
     }
@@ -514,10 +514,10 @@ mod tests {
                 }
             }
             let stops = [
-                CrashMode::Kill,
-                CrashMode::LoseAll,
-                CrashMode::KeepAll,
-                CrashMode::Random(rng.next_u64()),
+                SimulatedCrashMode::Kill,
+                SimulatedCrashMode::LoseAll,
+                SimulatedCrashMode::KeepAll,
+                SimulatedCrashMode::Random(rng.next_u64()),
             ];
             disk.crash_and_restart(stops[rng.random_below(4) as usize]);
         }

@@ -16,7 +16,7 @@ impl Authenticator {
 
     /// Audits a login with a one-time code for the web console. `user` is `None` if the code was
     /// wrong.
-    pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
+    pub async fn audit_console_code_login(&self, user: Option<&str>, source: &str) {
         let kind = if user.is_some() {
             AccessAuditEventKind::Login
         } else {
@@ -27,7 +27,7 @@ impl Authenticator {
     }
 
     /// Audits a join attempt with a wrong token, and delays it like a wrong password.
-    pub async fn reject_join(&self, source: &str) {
+    pub async fn audit_and_delay_join(&self, source: &str) {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
             "",
@@ -38,7 +38,7 @@ impl Authenticator {
     }
 
     /// Audits an auditor's read of the record of another user's job.
-    pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
+    pub fn audit_job_record_read(&self, user: &str, source: &str, job: &str) {
         self.record_audit_event(AccessAuditEventKind::AuditorRead, user, source, Some(job));
     }
 

@@ -63,7 +63,7 @@ impl AccessAuditEventKind {
 type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AuditBufferingHints {
+pub struct AuditEventContext {
     /// The last applied log index. If it is set, the first of several identical audit events is
     /// recorded immediately. It is `None` if the cluster's feature level does not allow that.
     pub after: Option<u64>,
@@ -111,7 +111,7 @@ impl AuditBuffer {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        AuditBufferingHints { after, is_user }: AuditBufferingHints,
+        AuditEventContext { after, is_user }: AuditEventContext,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, without_port(source), user, None);
@@ -120,12 +120,12 @@ impl AuditBuffer {
         if is_of_token
             || matches!(kind, AccessAuditEventKind::Denied | AccessAuditEventKind::SecretRead)
         {
-            if self.has_too_many_objects(&key, object.as_ref()) {
+            if self.exceeds_distinct_call_limit(&key, object.as_ref()) {
                 object = Some(OTHER_OBJECTS.to_owned());
             }
             key.3.clone_from(&object);
         }
-        if !self.open.contains_key(&key) && !self.admit_source(&key.1, now_ms) {
+        if !self.open.contains_key(&key) && !self.try_track_source(&key.1, now_ms) {
             if !is_user {
                 let (count, ..) = self.suppressed.get_or_insert((0, time, after));
                 *count = count.saturating_add(1);
@@ -154,7 +154,11 @@ impl AuditBuffer {
         first
     }
 
-    fn has_too_many_objects(&self, first: &AuditAggregationKey, object: Option<&String>) -> bool {
+    fn exceeds_distinct_call_limit(
+        &self,
+        first: &AuditAggregationKey,
+        object: Option<&String>,
+    ) -> bool {
         let has_same_prefix =
             |key: &&AuditAggregationKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
         let open = self.open.range(first..).map(|(key, _)| key).take_while(has_same_prefix);
@@ -194,7 +198,7 @@ impl AuditBuffer {
 
     /// Whether the buffer has room to start another pending audit record for `source`. If so,
     /// `source` is counted towards the limit of distinct sources per minute.
-    fn admit_source(&mut self, source: &str, now_ms: u64) -> bool {
+    fn try_track_source(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
             self.sources.clear();
@@ -270,7 +274,7 @@ fn sanitize_and_truncate(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const AT_ONCE: AuditBufferingHints = AuditBufferingHints { after: Some(7), is_user: true };
+    const AT_ONCE: AuditEventContext = AuditEventContext { after: Some(7), is_user: true };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
@@ -280,7 +284,7 @@ mod tests {
             source,
             None,
             (now_ms, time),
-            AuditBufferingHints::default(),
+            AuditEventContext::default(),
         );
     }
 
@@ -303,7 +307,7 @@ mod tests {
             "10.0.0.7:1",
             object,
             at,
-            AuditBufferingHints::default(),
+            AuditEventContext::default(),
         );
         assert!(collection.drain_due_records(9_999).is_empty());
         let records = collection.drain_due_records(10_000);

@@ -91,19 +91,19 @@ impl BearerTokenClaims {
 
     /// The current time for this token's expiry check. This is the cluster time, advanced by the
     /// wall clock to include periods in which the cluster was shut down.
-    fn effective_clock_us(&self, now: ClusterAndWallTime) -> u64 {
+    fn now_including_downtime_us(&self, now: ClusterAndWallTime) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
     /// The cluster time at which the token expires, assuming that the cluster stays on.
     pub fn expiry_us(&self, now: ClusterAndWallTime) -> u64 {
-        now.clock_us + self.expires_us.saturating_sub(self.effective_clock_us(now))
+        now.clock_us + self.expires_us.saturating_sub(self.now_including_downtime_us(now))
     }
 
     /// Links the token to the token `parent`, so that revoking the parent also revokes this one.
     pub fn link_to_parent(&mut self, parent: &str) {
-        self.id = format!("{}{ID_SEPARATOR}{}", login_token_id(parent), self.id);
+        self.id = format!("{}{ID_SEPARATOR}{}", root_token_id(parent), self.id);
     }
 
     /// Whether the token is valid with the session key `key`. A browser session's token needs the
@@ -111,18 +111,21 @@ impl BearerTokenClaims {
     /// key.
     pub fn accepts_session_key(&self, key: Option<&str>, now: ClusterAndWallTime) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(hash_one_time_secret).as_ref()
-            && self.bound.as_ref().is_none_or(|bound| self.effective_clock_us(now) < bound.idle_us)
+            && self
+                .bound
+                .as_ref()
+                .is_none_or(|bound| self.now_including_downtime_us(now) < bound.idle_us)
     }
 }
 
 /// The id of the login from which a token was derived, or the token's own id.
-fn login_token_id(id: &str) -> &str {
+fn root_token_id(id: &str) -> &str {
     id.split_once(ID_SEPARATOR).map_or(id, |(root, _)| root)
 }
 
 /// Whether a token, or the login from which it was derived, has been revoked.
 pub fn is_revoked(state: &State, id: &str) -> bool {
-    state.revoked.contains_key(id) || state.revoked.contains_key(login_token_id(id))
+    state.revoked.contains_key(id) || state.revoked.contains_key(root_token_id(id))
 }
 
 /// An invalid token. A client sees all of these as 401.
@@ -235,7 +238,7 @@ pub fn verify(
     {
         return Err(BearerTokenError::KeyRotated);
     }
-    if claims.effective_clock_us(now) >= claims.expires_us {
+    if claims.now_including_downtime_us(now) >= claims.expires_us {
         Err(BearerTokenError::Expired)
     } else if credential_revision(&claims.user) != Some(claims.credential_revision) {
         Err(BearerTokenError::UserChanged)
@@ -303,7 +306,7 @@ mod tests {
     fn a_token_of_an_older_key_or_another_cluster_is_rejected() {
         let old = keys();
         let (token, claims) = issue(&old, "alice", 3, NOW, None).expect("issued");
-        let new = old.rotated().unwrap_or_else(|e| panic!("{e}"));
+        let new = old.with_new_key().unwrap_or_else(|e| panic!("{e}"));
         assert!(check(&old, token.expose(), NOW).is_ok());
         assert!(matches!(check(&new, token.expose(), NOW), Err(BearerTokenError::KeyRotated)));
         assert_eq!(decode_token(&new, token.expose()).ok(), Some(claims), "it can be ended");

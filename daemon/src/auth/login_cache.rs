@@ -25,7 +25,7 @@ pub type LoginCacheKey = [u8; 32];
 
 /// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SharedLoginVerification {
+pub enum CachedOrFreshVerification {
     /// The credentials were verified earlier and are still cached.
     Cached,
     /// The credentials were just verified, by this call or by a concurrent one.
@@ -108,12 +108,12 @@ impl VerifiedCredentialCache {
         key: LoginCacheKey,
         now_ms: u64,
         verify: impl FnOnce() -> F,
-    ) -> SharedLoginVerification
+    ) -> CachedOrFreshVerification
     where
         F: Future<Output = LoginVerificationResult>,
     {
         if self.contains(&key, now_ms) {
-            return SharedLoginVerification::Cached;
+            return CachedOrFreshVerification::Cached;
         }
         let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
         let guard = LoginCacheCleanupGuard { cache: self, key, cell };
@@ -121,7 +121,7 @@ impl VerifiedCredentialCache {
         if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
         }
-        SharedLoginVerification::Verified(result)
+        CachedOrFreshVerification::Verified(result)
     }
 
     fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
@@ -217,7 +217,7 @@ mod tests {
         let cache = cache(10);
         let key = cache.derive_cache_key("a", "b", 1);
         let wrong = cache.get_or_verify(key, 0, || async { LoginVerificationResult::Wrong }).await;
-        assert_eq!(wrong, SharedLoginVerification::Verified(LoginVerificationResult::Wrong));
+        assert_eq!(wrong, CachedOrFreshVerification::Verified(LoginVerificationResult::Wrong));
         let mut leader =
             Box::pin(cache.get_or_verify(key, 0, std::future::pending::<LoginVerificationResult>));
         let mut follower =
@@ -231,11 +231,11 @@ mod tests {
         drop(leader);
         assert_eq!(
             follower.await,
-            SharedLoginVerification::Verified(LoginVerificationResult::Right)
+            CachedOrFreshVerification::Verified(LoginVerificationResult::Right)
         );
         assert!(cache.lock().in_flight.is_empty());
         let again = cache.get_or_verify(key, 1, || async { LoginVerificationResult::Wrong }).await;
-        assert_eq!(again, SharedLoginVerification::Cached);
+        assert_eq!(again, CachedOrFreshVerification::Cached);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! master redirects the caller without calling this module.
 
 mod access_audit;
-mod api_token;
+mod api_token_login;
 pub mod audit_buffer;
 pub mod bearer_token;
 pub mod login_cache;
@@ -25,7 +25,7 @@ use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
 use audit_buffer::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
-use login_cache::{LoginVerificationResult, SharedLoginVerification, VerifiedCredentialCache};
+use login_cache::{CachedOrFreshVerification, LoginVerificationResult, VerifiedCredentialCache};
 use login_throttle::{LoginThrottle, SourceNetwork};
 use password::{PasswordService, PasswordVerdict};
 use std::{
@@ -62,7 +62,7 @@ pub const ROOT: &str = "root";
 
 /// The fields of a user account that authentication needs.
 #[derive(Clone)]
-pub struct Account {
+pub struct LoginAccount {
     pub name: String,
     /// Whether the user may log in (`login_enabled`).
     pub enabled: bool,
@@ -77,9 +77,9 @@ pub struct Account {
 /// Looks up users in the latest applied State. All methods read from memory and never block.
 pub trait UserAccountLookup: Send + Sync {
     /// The user of that name.
-    fn account_by_name(&self, name: &str) -> Option<Account>;
+    fn account_by_name(&self, name: &str) -> Option<LoginAccount>;
     /// The user with that user id.
-    fn account_by_uid(&self, userid: u32) -> Option<Account>;
+    fn account_by_uid(&self, userid: u32) -> Option<LoginAccount>;
     /// The name of the user that a verified client certificate identifies. `None` for a node
     /// certificate.
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String>;
@@ -267,18 +267,18 @@ impl Authenticator {
         // Check `enabled` only after the verification, so that a disabled user takes as long as any
         // other.
         let account = match verification {
-            SharedLoginVerification::Verified(LoginVerificationResult::Busy) => {
+            CachedOrFreshVerification::Verified(LoginVerificationResult::Busy) => {
                 return Err(LoginDenied::Busy);
             }
-            SharedLoginVerification::Verified(LoginVerificationResult::Wrong) => None,
-            SharedLoginVerification::Verified(LoginVerificationResult::Right)
-            | SharedLoginVerification::Cached => account.filter(|a| a.enabled),
+            CachedOrFreshVerification::Verified(LoginVerificationResult::Wrong) => None,
+            CachedOrFreshVerification::Verified(LoginVerificationResult::Right)
+            | CachedOrFreshVerification::Cached => account.filter(|a| a.enabled),
         };
         let Some(account) = account else {
-            return Err(self.reject_after_delay(user, &network, source, began).await);
+            return Err(self.audit_and_delay_rejection(user, &network, source, began).await);
         };
-        let follows_failures = self.record_preceding_failures(user, source);
-        if verification != SharedLoginVerification::Cached || follows_failures {
+        let follows_failures = self.flush_preceding_login_failures(user, source);
+        if verification != CachedOrFreshVerification::Cached || follows_failures {
             lock(&self.throttle).clear_failures(user, &network);
             self.record_audit_event(
                 AccessAuditEventKind::Login,
@@ -297,7 +297,7 @@ impl Authenticator {
     /// Returns whether this successful login directly follows failed logins by the same user from
     /// the same source. If so, writes the audit records of those failures immediately, and ensures
     /// that this login gets a separate audit record, because the password may have been guessed.
-    fn record_preceding_failures(&self, user: &str, source: &str) -> bool {
+    fn flush_preceding_login_failures(&self, user: &str, source: &str) -> bool {
         let Some(failures) = lock(&self.failures).take_login_failures(user, source) else {
             return false;
         };
@@ -309,7 +309,7 @@ impl Authenticator {
     }
 
     /// Audits a failed login and waits for the throttle's delay.
-    async fn reject_after_delay(
+    async fn audit_and_delay_rejection(
         &self,
         user: &str,
         network: &SourceNetwork,
@@ -336,7 +336,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// The password is wrong, or the source has too many wrong ones in progress.
-    pub async fn conclude_bucket_login(
+    pub async fn throttle_and_audit_bucket_login(
         &self,
         (user, password_key): (&str, &str),
         credential_revision: u64,
@@ -349,11 +349,13 @@ impl Authenticator {
         let slot = LoginThrottleSlotGuard::begin(&self.bucket_throttle, &login, &network).await;
         let _slot = slot.ok_or(LoginDenied::Busy)?;
         if !is_right {
-            return Err(self.reject_after_delay(user, &network, source, Instant::now()).await);
+            return Err(self
+                .audit_and_delay_rejection(user, &network, source, Instant::now())
+                .await);
         }
         let name = user.to_owned();
         let account =
-            Account { name, enabled: true, credential_revision, hash: None, userid: None };
+            LoginAccount { name, enabled: true, credential_revision, hash: None, userid: None };
         self.audit_login_once(&account, &AuthMethod::Basic, source);
         Ok(new_login(account, AuthMethod::Basic).caller)
     }
@@ -387,7 +389,7 @@ impl Authenticator {
             // Throttle only tokens without a valid MAC, since they may be guesses. An expired or
             // revoked token is not a guess.
             (Err(BearerTokenError::Foreign), _) => Err(self
-                .reject_after_delay("", &SourceNetwork::from_source(source), source, began)
+                .audit_and_delay_rejection("", &SourceNetwork::from_source(source), source, began)
                 .await),
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
@@ -438,7 +440,7 @@ impl Authenticator {
         } else {
             match self.users.account_by_uid(uid).filter(|account| account.enabled) {
                 Some(account) => {
-                    let name = self.lookup_os_name(uid).await?;
+                    let name = self.lookup_os_user_name(uid).await?;
                     Some(account).filter(|account| name.as_ref() == Some(&account.name))
                 }
                 None => None,
@@ -453,7 +455,7 @@ impl Authenticator {
     }
 
     /// Looks up the operating system's user name for a uid.
-    async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, LoginDenied> {
+    async fn lookup_os_user_name(&self, uid: u32) -> Result<Option<String>, LoginDenied> {
         let os_name = self.os_name;
         let names = Arc::clone(&self.name_lookups);
         let lookup = async move {
@@ -533,14 +535,14 @@ impl Authenticator {
         let after = self.users.index_for_immediate_audit();
         let is_user = self.users.account_by_name(user).is_some();
         let at = (self.now_ms(), wall_time());
-        let context = audit_buffer::AuditBufferingHints { after, is_user };
+        let context = audit_buffer::AuditEventContext { after, is_user };
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }
 
     /// Audits a login by certificate or unix socket at most once per cache lifetime, because those
     /// credentials accompany every request.
-    fn audit_login_once(&self, account: &Account, via: &AuthMethod, source: &str) {
+    fn audit_login_once(&self, account: &LoginAccount, via: &AuthMethod, source: &str) {
         // Treat all callers on the unix socket as one source. Their source strings include the pid,
         // so each process would otherwise be audited separately.
         let is_local = matches!(via, AuthMethod::Unix { .. });
@@ -569,7 +571,7 @@ impl Authenticator {
     }
 }
 
-fn new_login(account: Account, via: AuthMethod) -> AuthenticatedLogin {
+fn new_login(account: LoginAccount, via: AuthMethod) -> AuthenticatedLogin {
     let credential_revision = account.credential_revision;
     let caller =
         AuthenticatedCaller { user: account.name, via, expires_us: None, credential_revision };

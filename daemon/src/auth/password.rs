@@ -196,7 +196,7 @@ fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordV
             new_argon2_hasher().is_ok_and(|argon2| argon2.verify_password(bytes, &*hash).is_ok())
         }
         Some(ParsedPasswordHash::Crypt { sha512, rounds, salt, digest }) => {
-            let computed = crypt_digest(sha512, rounds, salt, bytes);
+            let computed = compute_sha_crypt_digest(sha512, rounds, salt, bytes);
             computed.is_some_and(|text| text.as_bytes().ct_eq(digest.as_bytes()).into())
         }
         Some(ParsedPasswordHash::Yescrypt(hash)) => {
@@ -218,9 +218,9 @@ fn parse_hash(text: &str) -> Result<ParsedPasswordHash<'_>, PasswordError> {
         return Err(PasswordError::Form("it is too long"));
     }
     if let Some(rest) = text.strip_prefix("$5$") {
-        parse_crypt(rest, false)
+        parse_sha_crypt_hash(rest, false)
     } else if let Some(rest) = text.strip_prefix("$6$") {
-        parse_crypt(rest, true)
+        parse_sha_crypt_hash(rest, true)
     } else if let Some(rest) = text.strip_prefix("$y$") {
         validate_yescrypt_format(rest).map(|()| ParsedPasswordHash::Yescrypt(text))
     } else if text.starts_with("$argon2id$") {
@@ -279,7 +279,7 @@ fn validate_yescrypt_format(rest: &str) -> Result<(), PasswordError> {
     Ok(())
 }
 
-fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedPasswordHash<'_>, PasswordError> {
+fn parse_sha_crypt_hash(rest: &str, sha512: bool) -> Result<ParsedPasswordHash<'_>, PasswordError> {
     let (rounds, rest) = match rest.strip_prefix("rounds=") {
         Some(rest) => {
             let (rounds, rest) =
@@ -323,7 +323,12 @@ const CRYPT_ALPHABET: &[u8; 64] =
 
 /// Computes the encoded digest of a crypt hash, as specified in Drepper's "Unix crypt using SHA-256
 /// and SHA-512".
-fn crypt_digest(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Option<String> {
+fn compute_sha_crypt_digest(
+    sha512: bool,
+    rounds: u32,
+    salt: &str,
+    password: &[u8],
+) -> Option<String> {
     let params = sha_crypt::Params::new(rounds).ok()?;
     let salt = salt.as_bytes();
     if sha512 {

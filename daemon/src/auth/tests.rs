@@ -17,8 +17,8 @@ struct FakeUserStore {
 }
 
 impl UserAccountLookup for FakeUserStore {
-    fn account_by_name(&self, name: &str) -> Option<Account> {
-        let account = |enabled, hash: Option<&str>, userid| Account {
+    fn account_by_name(&self, name: &str) -> Option<LoginAccount> {
+        let account = |enabled, hash: Option<&str>, userid| LoginAccount {
             name: name.to_owned(),
             enabled,
             credential_revision: self.revision.load(Ordering::Relaxed),
@@ -35,7 +35,7 @@ impl UserAccountLookup for FakeUserStore {
         }
     }
 
-    fn account_by_uid(&self, userid: u32) -> Option<Account> {
+    fn account_by_uid(&self, userid: u32) -> Option<LoginAccount> {
         ["alice", "mallory", "root"]
             .iter()
             .filter_map(|name| self.account_by_name(name))
@@ -110,8 +110,8 @@ async fn login_denial(
 
 fn take_audit_records(auth: &Authenticator) -> Vec<(String, Option<String>, u64)> {
     auth.flush_audit(true);
-    let records = auth.observations.next_access_batch();
-    auth.observations.drop_reported_access_rows(&records);
+    let records = auth.observations.next_audit_record_batch();
+    auth.observations.drop_reported_audit_records(&records);
     records.into_iter().map(|(_, r)| (r.audit, r.user, r.count)).collect()
 }
 

@@ -26,7 +26,7 @@ const SOLVED_AFTER: Duration = Duration::from_secs(60);
 /// Polls for events until the node stops.
 pub async fn run_event_detection(engine: Arc<Engine>) {
     let mut leadership = LeadershipTracker::default();
-    let mut tracker = ProblemTracker::default();
+    let mut tracker = HealthProblemTracker::default();
     let mut role = engine.role.clone();
     let mut clock = ClockStepDetector::new();
     let mut touched = Instant::now();
@@ -98,9 +98,9 @@ struct TrackedHealthProblem {
 
 /// Tracks this node's problems by key, because their text may change while they last.
 #[derive(Default)]
-struct ProblemTracker(BTreeMap<&'static str, TrackedHealthProblem>);
+struct HealthProblemTracker(BTreeMap<&'static str, TrackedHealthProblem>);
 
-impl ProblemTracker {
+impl HealthProblemTracker {
     /// Compares the current problems with the tracked problems, and returns the `problem` and
     /// `solved` events to record.
     fn detect_problem_events(
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_lasting_problem_is_reported_and_later_solved() {
-        let mut troubles = ProblemTracker::default();
+        let mut troubles = HealthProblemTracker::default();
         let begin = Instant::now();
         let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
             let problem = |text: &&str| NodeHealthProblem {

@@ -108,10 +108,10 @@ fn render_config_body(root: &ConfigMapNode, cache: &mut YamlRenderCache) -> Stri
 
 /// Renders the content of the published file for `state`.
 pub fn render_cluster_yaml(state: &State) -> String {
-    render_cached(state, &mut YamlRenderCache::default())
+    render_file_with_cache(state, &mut YamlRenderCache::default())
 }
 
-fn render_cached(state: &State, cache: &mut YamlRenderCache) -> String {
+fn render_file_with_cache(state: &State, cache: &mut YamlRenderCache) -> String {
     let revision = state.revision;
     let body = state
         .config
@@ -132,7 +132,7 @@ fn write_revision_files(
     state: &State,
     cache: &mut YamlRenderCache,
 ) -> Result<String, ClusterYamlWriteError> {
-    let text = render_cached(state, cache);
+    let text = render_file_with_cache(state, cache);
     durable_file::ensure_dir(folder, 0o700).map_err(ClusterYamlWriteError::Write)?;
     let revision_file = folder.join(format!("cluster-{}.yaml", state.revision));
     durable_file::replace_atomically(&revision_file, text.as_bytes(), 0o600)
@@ -206,7 +206,7 @@ pub async fn run_config_publisher(engine: Arc<Engine>) {
             _ = due.changed() => {}
             _ = compare.tick() => {
                 if let Some((_, text)) = &last {
-                    restore_if_changed(&engine, &folder, text);
+                    restore_file_if_edited(&engine, &folder, text);
                 }
             }
             () = engine.stop.cancelled() => return,
@@ -223,8 +223,9 @@ async fn publish_revision(
 ) -> Option<(u64, String)> {
     // A file that a daemon published is overwritten, and a hand-edited one is saved first.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
-    if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited(&file)) {
-        save_hand_edit(
+    if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited_by_hand(&file))
+    {
+        back_up_hand_edit(
             engine,
             folder,
             last.as_ref().map_or(state.revision, |(revision, _)| *revision),
@@ -256,7 +257,7 @@ async fn publish_revision(
 
 /// Whether a published file was edited, which is the case if the checksum in its header does not
 /// match its body.
-fn is_edited(file: &[u8]) -> bool {
+fn is_edited_by_hand(file: &[u8]) -> bool {
     let text = String::from_utf8_lossy(file);
     let checksum = text.lines().take(6).find_map(|line| line.strip_prefix("# checksum: sha256:"));
     let header: usize =
@@ -265,19 +266,19 @@ fn is_edited(file: &[u8]) -> bool {
     checksum != Some(hex(&Sha256::digest(body)).as_str())
 }
 
-fn restore_if_changed(engine: &Arc<Engine>, folder: &Path, published: &str) {
+fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) {
     let file = folder.join(FILE);
     let same = std::fs::read(&file).is_ok_and(|bytes| bytes == published.as_bytes());
     if same {
         return;
     }
-    save_hand_edit(engine, folder, engine.published.revision());
+    back_up_hand_edit(engine, folder, engine.published.revision());
     if let Err(error) = durable_file::replace_atomically(&file, published.as_bytes(), 0o600) {
         tracing::error!(error = %report::chain(&error), "config not put back");
     }
 }
 
-fn save_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
+fn back_up_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let seconds = u64::try_from(crate::local::wall_clock::wall_now().0 / 1_000_000).unwrap_or(0);
     let backup = edit_backup_path(folder, seconds);
     engine.metrics.hand_edits.inc();
@@ -324,12 +325,12 @@ mod tests {
     #[test]
     fn an_edited_file_is_distinguished_from_a_published_one() {
         let published = render_cluster_yaml(&tiebeam_core::fixture::single_node_state());
-        assert!(!is_edited(published.as_bytes()));
-        assert!(is_edited(published.replacen("admin", "nimda", 1).as_bytes()));
-        assert!(is_edited(format!("{published}# mine\n").as_bytes()));
-        assert!(is_edited(b"") && is_edited(b"a: 1\n"));
+        assert!(!is_edited_by_hand(published.as_bytes()));
+        assert!(is_edited_by_hand(published.replacen("admin", "nimda", 1).as_bytes()));
+        assert!(is_edited_by_hand(format!("{published}# mine\n").as_bytes()));
+        assert!(is_edited_by_hand(b"") && is_edited_by_hand(b"a: 1\n"));
         let latin_1 = [published.as_bytes(), b"caf\xe9: 1\n"].concat();
-        assert!(is_edited(&latin_1), "an editor need not write UTF-8");
+        assert!(is_edited_by_hand(&latin_1), "an editor need not write UTF-8");
     }
 
     #[test]

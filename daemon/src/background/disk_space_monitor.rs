@@ -16,7 +16,7 @@ pub async fn monitor_disk_space(engine: Arc<Engine>) {
         let disk = engine.settings.load().disk.clone();
         let reserve_released = engine.space.measure_and_adjust_reserve(&disk);
         engine.metrics.low_disk_space.store(!engine.space.has_enough_space(), Ordering::Relaxed);
-        let missing = engine.metrics.snapshot_missing.since_failure();
+        let missing = engine.metrics.snapshot_missing.time_since_failure();
         if reserve_released || missing.is_some_and(|ago| ago >= SNAPSHOT_RETRY_DELAY) {
             // A snapshot allows the log before it to be compacted.
             engine.proposer.request_snapshot();

@@ -34,7 +34,7 @@ pub async fn enforce_retention(engine: Arc<Engine>) {
         warned = nearly_full;
         if engine.is_master() {
             propose_history_truncation(&engine, bytes_max).await;
-            prune_read_records(&engine).await;
+            propose_pruning_read_jobs(&engine).await;
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -65,7 +65,7 @@ fn is_near_history_size_limit(bytes: u64, bytes_max: u64) -> bool {
 
 /// Proposes a higher retention floor if the history exceeds its size limit.
 async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
-    let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
+    let Some((floor_index, floor_previous)) = engine.history.floor_for_size_limit(bytes_max) else {
         return;
     };
     // Do not propose the same truncation again. Truncated records still count toward the history's
@@ -100,7 +100,7 @@ async fn digest_chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Opt
 }
 
 /// Proposes to prune the records of read jobs that exceed the age or count limit.
-async fn prune_read_records(engine: &Engine) {
+async fn propose_pruning_read_jobs(engine: &Engine) {
     let Some(cut) =
         engine.applied.state().proposal_to_prune_read_jobs(engine.applied.cluster_time_us())
     else {

@@ -1,7 +1,7 @@
 //! Records elections and member outages as history events. Every node tracks them, so that the next
 //! master can continue the tracking.
 
-use super::membership::membership_loop::request_facts;
+use super::membership::membership_loop::request_member_status;
 use super::observation_sender;
 use crate::engine::Engine;
 use crate::local::wall_clock::wall_now;
@@ -95,7 +95,7 @@ impl LeadershipTracker {
             self.record_election_events(engine, role.was_transferred, elected).await;
         }
         if is_master {
-            for (member, stop_reason) in engine.cluster.stop_notices.take_failed() {
+            for (member, stop_reason) in engine.cluster.stop_notices.take_fatal_error_notices() {
                 let stopped = new_member_event("stopped", member, "failed", stop_reason.why);
                 observation_sender::spool_event_after_index(
                     engine,
@@ -130,7 +130,7 @@ impl LeadershipTracker {
         // Sample the previous master's clock again. The last sample may be seconds old, and the
         // clock may have been set since.
         if let Ok(Ok(facts)) =
-            tokio::time::timeout(CLOCK_WAIT, request_facts(cluster, before)).await
+            tokio::time::timeout(CLOCK_WAIT, request_member_status(cluster, before)).await
         {
             facts["wall_us"]
                 .as_i64()

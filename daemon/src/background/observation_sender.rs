@@ -37,7 +37,7 @@ pub async fn run_observation_sender(engine: Arc<Engine>) {
     let mut pause = FLUSH_INTERVAL;
     loop {
         let access_batch = async {
-            engine.observations.wait_for_access_record().await;
+            engine.observations.wait_for_audit_record().await;
             tokio::time::sleep(BATCH_DELAY).await;
         };
         tokio::select! {
@@ -102,7 +102,7 @@ async fn propose_pending_observations(engine: &Engine) -> bool {
 /// observations.
 async fn propose_audit_records(engine: &Engine) -> bool {
     loop {
-        let facts_to_send = engine.observations.next_access_batch();
+        let facts_to_send = engine.observations.next_audit_record_batch();
         if facts_to_send.is_empty() {
             return true;
         }
@@ -110,6 +110,6 @@ async fn propose_audit_records(engine: &Engine) -> bool {
         if !propose_via_master(engine, Body::Audit(facts)).await {
             return false;
         }
-        engine.observations.drop_reported_access_rows(&facts_to_send);
+        engine.observations.drop_reported_audit_records(&facts_to_send);
     }
 }

@@ -81,7 +81,7 @@ impl ClockSkewMonitor {
     /// This node's wall clock, capped at the median of the voters' clocks, so that one fast clock
     /// cannot expire all tokens. If no median is available, the local clock is trusted even after a
     /// forward jump, because the machine may have been suspended.
-    pub fn wall_for_expiry(&self, state: &State) -> Time {
+    pub fn wall_time_capped_at_median(&self, state: &State) -> Time {
         let wall_us = wall_now().0;
         let others = self.member_offsets_us(state, wall_us.saturating_sub(self.monotonic_us()));
         let is_accepted =
@@ -216,7 +216,7 @@ fn find_suspect_clocks(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::clock_and_edit_notices::SuspectClockOffsets;
+    use tiebeam_core::clock_and_edit_notices::NodeClockSkewStatus;
     use tiebeam_core::replicated_state::Member;
 
     fn texts(found: Vec<NodeWithSuspectClock>) -> Vec<String> {
@@ -276,7 +276,7 @@ mod tests {
         let others = BTreeMap::from([(11, 0), (12, -YEAR_US), (13, -YEAR_US)]);
         assert_eq!(find_suspect_clocks(&three, 11, &others, 0)[0].off_us, YEAR_US);
         let note =
-            |accepted_us| SuspectClockOffsets { accepted_us: Some(accepted_us), suspect_s: None };
+            |accepted_us| NodeClockSkewStatus { accepted_us: Some(accepted_us), suspect_s: None };
         three.clocks.insert(11, note(YEAR_US + 59_000_000));
         assert!(find_suspect_clocks(&three, 11, &others, 0).is_empty());
         three.clocks.insert(11, note(YEAR_US + 61_000_000));
@@ -298,7 +298,7 @@ mod tests {
             }
         };
         off(YEAR_US);
-        let note = SuspectClockOffsets { accepted_us: Some(YEAR_US), suspect_s: None };
+        let note = NodeClockSkewStatus { accepted_us: Some(YEAR_US), suspect_s: None };
         three.clocks.insert(11, note);
         assert!(!clocks.is_suspect(&three) && !clocks.is_accurate(&three), "believed, but off");
         off(0);
@@ -336,9 +336,12 @@ mod tests {
         let three = state(&[11, 12, 13]);
         let right_us = wall_now().0 - YEAR_US;
         clocks.record_reading(12, right_us);
-        assert!(clocks.wall_for_expiry(&three).0 >= right_us + YEAR_US, "one other is no majority");
+        assert!(
+            clocks.wall_time_capped_at_median(&three).0 >= right_us + YEAR_US,
+            "one other is no majority"
+        );
         clocks.record_reading(13, right_us);
-        assert!((clocks.wall_for_expiry(&three).0 - right_us).abs() < SUSPECT_US);
+        assert!((clocks.wall_time_capped_at_median(&three).0 - right_us).abs() < SUSPECT_US);
     }
 
     #[test]

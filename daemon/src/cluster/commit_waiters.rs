@@ -6,15 +6,15 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 #[derive(Default)]
-pub struct CommitWaiters(Mutex<CommitWaiterQueue>);
+pub struct ClusterWideApplyWaiters(Mutex<ApplyWaiterQueue>);
 
 #[derive(Default)]
-struct CommitWaiterQueue {
+struct ApplyWaiterQueue {
     last_id: u64,
     by_index: BTreeMap<(u64, u64), oneshot::Sender<()>>,
 }
 
-impl CommitWaiters {
+impl ClusterWideApplyWaiters {
     /// Resolves when `wake_up_to` reaches `index`.
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
@@ -32,7 +32,7 @@ impl CommitWaiters {
 
     /// Wakes every waiter whose log index is at or below the result of the closure `reached`. The
     /// closure is called only if there are waiters.
-    pub fn wake_up_to(&self, reached: impl FnOnce() -> u64) {
+    pub fn wake_waiters_up_to(&self, reached: impl FnOnce() -> u64) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.by_index.is_empty() {
             return;
@@ -54,21 +54,21 @@ mod tests {
 
     #[test]
     fn waiter_is_woken_at_its_index_and_not_before() {
-        let commits = CommitWaiters::default();
-        commits.wake_up_to(|| panic!("nobody waits"));
+        let commits = ClusterWideApplyWaiters::default();
+        commits.wake_waiters_up_to(|| panic!("nobody waits"));
         let mut low = commits.wait(5);
         let mut high = commits.wait(9);
-        commits.wake_up_to(|| 4);
+        commits.wake_waiters_up_to(|| 4);
         assert!(low.try_recv().is_err());
-        commits.wake_up_to(|| 8);
+        commits.wake_waiters_up_to(|| 8);
         assert!(low.try_recv().is_ok() && high.try_recv().is_err());
-        commits.wake_up_to(|| u64::MAX);
+        commits.wake_waiters_up_to(|| u64::MAX);
         assert!(high.try_recv().is_ok());
     }
 
     #[test]
     fn abandoned_waiters_are_dropped() {
-        let commits = CommitWaiters::default();
+        let commits = ClusterWideApplyWaiters::default();
         for index in 0..100 {
             drop(commits.wait(index));
         }

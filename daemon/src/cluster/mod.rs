@@ -20,15 +20,15 @@ mod progress_report;
 pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
-use crate::cluster::peer::{PeerAddress, PeerDirectory, Peers};
+use crate::cluster::peer::{PeerAddressAndKey, PeerMembershipSource, Peers};
 use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
-use commit_waiters::CommitWaiters;
+use commit_waiters::ClusterWideApplyWaiters;
 use forwarded_call_registry::ForwardedCalls;
 use open_snapshot_files::OpenSnapshotFileCache;
 use pending_snapshot_offer::SnapshotOfferSlot;
-pub use progress_report::{HistoryRangesReport, MemberProgressReport};
+pub use progress_report::{DurableHistoryRangesReport, MemberProgressReport};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -67,7 +67,7 @@ pub struct ClusterHandle {
     role: watch::Receiver<RaftLeadershipView>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
-    commits: CommitWaiters,
+    commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
     /// The newest index that was reported to a caller as committed.
@@ -119,12 +119,12 @@ impl RaftPeerSender for ClusterRaftSender {
     }
 }
 
-impl PeerDirectory for ClusterHandle {
+impl PeerMembershipSource for ClusterHandle {
     fn cluster_id(&self) -> String {
         self.cluster_id.clone()
     }
 
-    fn other_members(&self) -> Vec<PeerAddress> {
+    fn other_members(&self) -> Vec<PeerAddressAndKey> {
         let state = self.applied.state();
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
@@ -132,7 +132,7 @@ impl PeerDirectory for ClusterHandle {
                 let overridden = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
                 let address = overridden.or_else(|| member_address(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
-                Some(PeerAddress { raft_id: member.raft_id, key_hash, address })
+                Some(PeerAddressAndKey { raft_id: member.raft_id, key_hash, address })
             })
             .collect()
     }
@@ -147,17 +147,17 @@ pub fn member_address(state: &State, raft_id: u64) -> Option<String> {
 
 /// A guard that counts one call as waiting for the members to apply a change, until the guard is
 /// dropped.
-pub struct MemberWaitCountGuard(Arc<ClusterHandle>);
+pub struct ApplyWaiterCountGuard(Arc<ClusterHandle>);
 
-impl MemberWaitCountGuard {
+impl ApplyWaiterCountGuard {
     /// Increments the number of waiting calls.
-    pub fn begin(cluster: &Arc<ClusterHandle>) -> MemberWaitCountGuard {
+    pub fn begin(cluster: &Arc<ClusterHandle>) -> ApplyWaiterCountGuard {
         cluster.waiting_calls.fetch_add(1, Ordering::Relaxed);
-        MemberWaitCountGuard(cluster.clone())
+        ApplyWaiterCountGuard(cluster.clone())
     }
 }
 
-impl Drop for MemberWaitCountGuard {
+impl Drop for ApplyWaiterCountGuard {
     fn drop(&mut self) {
         self.0.waiting_calls.fetch_sub(1, Ordering::Relaxed);
     }
@@ -170,7 +170,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl ClusterHandle {
     /// The current time for checking the expiry of permits and tokens.
     pub fn now_for_expiry(&self) -> ClusterAndWallTime {
-        let wall = self.clocks.wall_for_expiry(&self.applied.state());
+        let wall = self.clocks.wall_time_capped_at_median(&self.applied.state());
         ClusterAndWallTime { clock_us: self.applied.cluster_time_us(), wall }
     }
 
@@ -192,7 +192,7 @@ impl ClusterHandle {
             role,
             peers: OnceLock::new(),
             reports: Mutex::default(),
-            commits: CommitWaiters::default(),
+            commits: ClusterWideApplyWaiters::default(),
             waiting_calls: AtomicU64::new(0),
             reported_committed: AtomicU64::new(0),
             snapshot_offers: SnapshotOfferSlot::default(),
@@ -242,11 +242,11 @@ impl ClusterHandle {
 
     /// Records that this node has applied every entry that was committed before this process
     /// started. The node may then write `cluster.yaml`, send reports and serve reads.
-    pub fn note_caught_up(&self) {
+    pub fn mark_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether [`ClusterHandle::note_caught_up`] was called.
+    /// Whether [`ClusterHandle::mark_caught_up`] was called.
     pub fn is_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
     }
@@ -291,7 +291,7 @@ impl ClusterHandle {
     }
 
     /// An online member's last report to this master in its current term.
-    pub fn current_term_report(&self, raft_id: u64) -> Option<MemberProgressReport> {
+    pub fn member_report_in_current_term(&self, raft_id: u64) -> Option<MemberProgressReport> {
         let term = self.role.borrow().term;
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
         report.filter(|_| self.is_online(raft_id))
@@ -318,7 +318,7 @@ impl ClusterHandle {
         {
             peers.record_shutdown_notice(from);
         }
-        self.commits.wake_up_to(|| self.min_applied_index());
+        self.commits.wake_waiters_up_to(|| self.min_applied_index());
         let summary =
             |report: &MemberProgressReport| (report.term, report.feature_level, report.key);
         let state = self.applied.state();
@@ -331,23 +331,23 @@ impl ClusterHandle {
     /// Resolves when a member reports something that may need the master's action: the member's
     /// presence, feature level or cluster key. Resolves at once if such a report has arrived since
     /// the last wait.
-    pub async fn wait_for_report(&self) {
+    pub async fn wait_for_member_change_report(&self) {
         self.reported.notified().await;
     }
 
     /// Records the number of the current cluster key if this node has that key, or 0 if not.
-    pub fn set_key_number(&self, number: u64) {
+    pub fn set_cluster_key_number(&self, number: u64) {
         self.key_number.store(number, Ordering::Relaxed);
     }
 
     /// The number of the current cluster key if this node has that key, otherwise 0.
-    pub fn key_number(&self) -> u64 {
+    pub fn cluster_key_number(&self) -> u64 {
         self.key_number.load(Ordering::Relaxed)
     }
 
     /// Records which cluster key this master lacks, if any, and returns how long it has been
     /// missing.
-    pub fn track_missing_key(&self, missing: Option<u32>) -> Option<Duration> {
+    pub fn track_missing_cluster_key(&self, missing: Option<u32>) -> Option<Duration> {
         let mut noted = lock(&self.missing_key);
         let before = noted.filter(|(number, _)| Some(*number) == missing);
         *noted = missing.map(|number| before.unwrap_or_else(|| (number, Instant::now())));
@@ -355,14 +355,14 @@ impl ClusterHandle {
     }
 
     /// The members' progress as the master knows it in this term.
-    pub fn member_progress_view(&self, term: u64) -> impl MemberProgressSource {
+    pub fn member_progress_source(&self, term: u64) -> impl MemberProgressSource {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
     /// The highest log index that callers no longer have to wait for. Either every online member
     /// has applied that index, or the index was reported as committed after the timeout
     /// `commit_wait_ms`.
-    fn cluster_wide_committed_index(&self) -> u64 {
+    fn cluster_wide_applied_index(&self) -> u64 {
         match self.min_applied_index() {
             0 => 0,
             all => all.max(self.reported_committed.load(Ordering::Relaxed)),
@@ -376,14 +376,14 @@ impl ClusterHandle {
         commit_wait::lowest_applied_index(
             &self.applied.state(),
             self.node_id(),
-            &self.member_progress_view(term),
+            &self.member_progress_source(term),
         )
     }
 
     /// Whether the change at `index` needs no more waiting, because every online member has applied
     /// it or it was already reported as committed. Later callers get the same answer.
     pub fn is_committed(&self, index: u64) -> bool {
-        self.cluster_wide_committed_index() >= index
+        self.cluster_wide_applied_index() >= index
     }
 
     /// Waits at most `commit_wait_ms` for the locally applied change at `index` to be committed.
@@ -394,12 +394,12 @@ impl ClusterHandle {
         let state = self.applied.state();
         let wait = WaitForMembersToApply::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.deadline_us());
-        if !wait.is_over(self.cluster_wide_committed_index(), 0) {
+        if !wait.is_over(self.cluster_wide_applied_index(), 0) {
             let mut wakeup = self.commits.wait(index);
             loop {
                 let next_poll = (tokio::time::Instant::now() + POLL_INTERVAL).min(until);
                 let woken = tokio::time::timeout_at(next_poll, &mut wakeup).await.is_ok();
-                if woken || wait.is_over(self.cluster_wide_committed_index(), elapsed_us()) {
+                if woken || wait.is_over(self.cluster_wide_applied_index(), elapsed_us()) {
                     break;
                 }
             }
@@ -409,7 +409,7 @@ impl ClusterHandle {
             &state,
             self.node_id(),
             leadership,
-            &self.member_progress_view(leadership.term),
+            &self.member_progress_source(leadership.term),
         )?;
         self.reported_committed.fetch_max(index, Ordering::Relaxed);
         Some(status)
@@ -464,7 +464,7 @@ impl ClusterHandle {
 
     /// Collects the durable range of each member's history. This node's range is taken from the
     /// report `own`.
-    pub fn durable_ranges(&self, own: MemberProgressReport) -> HistoryRangesReport {
+    pub fn durable_history_ranges(&self, own: MemberProgressReport) -> DurableHistoryRangesReport {
         let range_of = |report: &MemberProgressReport| DurableHistoryRange {
             from: report.history_from,
             to: report.history_to,
@@ -474,7 +474,7 @@ impl ClusterHandle {
         let others = members.filter(|raft_id| *raft_id != self.raft_id);
         let ranges = others
             .filter_map(|raft_id| Some((raft_id, range_of(&self.last_member_report(raft_id)?))));
-        HistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
+        DurableHistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
     }
 
     /// Whether this node considers that member the leader.
@@ -483,7 +483,7 @@ impl ClusterHandle {
     }
 
     /// Sends every member the durable ranges of all members' histories.
-    pub fn broadcast_durable_ranges(&self, histories: &HistoryRangesReport) {
+    pub fn broadcast_durable_ranges(&self, histories: &DurableHistoryRangesReport) {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();
         for member in self.other_members() {

@@ -52,12 +52,12 @@ pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
         &mut FilesystemRaftDisk::new(data),
         &snapshot_path(SNAPSHOT_FOLDER, index),
     );
-    read.is_err_and(|error| error.to_finding().is_some())
+    read.is_err_and(|error| error.to_corruption_finding().is_some())
 }
 
 /// Whether there is no newer snapshot than the one at `index`.
 pub fn is_newest_snapshot(data: &Path, index: u64) -> bool {
-    let all = snapshot::list_indices(&mut FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER);
+    let all = snapshot::list_snapshot_indices(&mut FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER);
     all.is_ok_and(|all| all.last() == Some(&index))
 }
 

@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 use tiebeamd_store::incoming_file::IncomingFile;
 
-pub struct PeerFile<'a> {
+pub struct PeerDownloadRequest<'a> {
     /// The member to ask. With `None`, each chunk comes from the first member that has it.
     pub member: Option<u64>,
     /// The request's path, to which the offset is appended.
@@ -26,7 +26,7 @@ pub struct PeerFile<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum DownloadError {
+pub enum PeerDownloadError {
     #[error("the node did not send it")]
     Remote {
         #[source]
@@ -49,37 +49,42 @@ pub async fn append_chunk(mut file: IncomingFile, chunk: Bytes) -> io::Result<In
 }
 
 impl ClusterHandle {
-    async fn request_chunk(&self, wanted: &PeerFile<'_>, at: u64) -> Result<Bytes, PeerRpcError> {
+    async fn request_chunk(
+        &self,
+        wanted: &PeerDownloadRequest<'_>,
+        at: u64,
+    ) -> Result<Bytes, PeerRpcError> {
         let path = format!("{}/{at}", wanted.path);
         let Some(member) = wanted.member else {
             return self.get_from_any_peer(path, RESPONSE_TIMEOUT).await;
         };
         let request = peer_rpc::build_get_request(path);
-        self.request_peer_limited(member, request, RESPONSE_TIMEOUT, wanted.chunk_bytes).await
+        self.request_peer_with_size_limit(member, request, RESPONSE_TIMEOUT, wanted.chunk_bytes)
+            .await
     }
 
     /// Appends the rest of `wanted` to `file`, and verifies the whole. `may_continue` is asked
     /// before each chunk is written.
     pub async fn download(
         &self,
-        wanted: &PeerFile<'_>,
+        wanted: &PeerDownloadRequest<'_>,
         mut file: IncomingFile,
         mut may_continue: impl FnMut() -> bool,
-    ) -> Result<IncomingFile, DownloadError> {
+    ) -> Result<IncomingFile, PeerDownloadError> {
         let mut next = Some(self.request_chunk(wanted, file.bytes()).await);
         while let Some(received) = next {
             if !may_continue() {
-                return Err(DownloadError::Stopped);
+                return Err(PeerDownloadError::Stopped);
             }
             let chunk = match received {
                 Ok(chunk) => chunk,
                 Err(source) => {
-                    return Err(DownloadError::Remote { source, partial: Box::new(file) });
+                    return Err(PeerDownloadError::Remote { source, partial: Box::new(file) });
                 }
             };
             let end = file.bytes() + chunk.len() as u64;
             if end > wanted.bytes_max {
-                return Err(DownloadError::Damaged);
+                return Err(PeerDownloadError::Damaged);
             }
             let is_last = chunk.len() < wanted.chunk_bytes;
             let request_next = async {
@@ -92,12 +97,12 @@ impl ClusterHandle {
                 Some(self.request_chunk(wanted, end).await)
             };
             let (written, following) = tokio::join!(append_chunk(file, chunk), request_next);
-            file = written.map_err(DownloadError::Write)?;
+            file = written.map_err(PeerDownloadError::Write)?;
             next = following;
         }
         match wanted.sha256.is_none_or(|sha256| file.digest() == sha256) {
             true => Ok(file),
-            false => Err(DownloadError::Damaged),
+            false => Err(PeerDownloadError::Damaged),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client side of HTTP requests to peers. The handlers are in the `service` module.
 
 use super::ClusterHandle;
-use crate::cluster::peer::PeerError;
+use crate::cluster::peer::PeerTransportError;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full, Limited};
@@ -20,7 +20,7 @@ pub enum PeerRpcError {
     NoPeers,
     /// The member was unreachable or did not respond.
     #[error("the request failed")]
-    Request(#[source] PeerError),
+    Request(#[source] PeerTransportError),
     /// The response body was cut off or exceeds the size limit.
     #[error("the answer was incomplete")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
@@ -37,7 +37,7 @@ pub fn build_get_request(path: String) -> Request<Full<Bytes>> {
 }
 
 /// Builds a POST request.
-pub fn post_request(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
+pub fn build_post_request(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
     build_request(Method::POST, path, body.into())
 }
 
@@ -75,14 +75,14 @@ impl ClusterHandle {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Bytes, PeerRpcError> {
-        self.request_peer_limited(member, request, limit, RESPONSE_BYTES_MAX).await
+        self.request_peer_with_size_limit(member, request, limit, RESPONSE_BYTES_MAX).await
     }
 
     /// Sends a request to a peer, with a size limit for the response.
     ///
     /// # Errors
     /// As [`Self::request_peer`].
-    pub async fn request_peer_limited(
+    pub async fn request_peer_with_size_limit(
         &self,
         member: u64,
         request: Request<Full<Bytes>>,

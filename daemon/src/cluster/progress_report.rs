@@ -101,9 +101,9 @@ impl MemberProgressReport {
 }
 
 /// The durable range of each member's history, as the master broadcasts it.
-pub struct HistoryRangesReport(pub BTreeMap<u64, DurableHistoryRange>);
+pub struct DurableHistoryRangesReport(pub BTreeMap<u64, DurableHistoryRange>);
 
-impl HistoryRangesReport {
+impl DurableHistoryRangesReport {
     /// Serializes the report as the payload of a peer frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
@@ -116,7 +116,7 @@ impl HistoryRangesReport {
     }
 
     /// Decodes a frame. Returns `None` if it is malformed.
-    pub fn decode(bytes: &[u8]) -> Option<HistoryRangesReport> {
+    pub fn decode(bytes: &[u8]) -> Option<DurableHistoryRangesReport> {
         let (format, rest) = bytes.split_first()?;
         let rows = rest.chunks_exact(24);
         if *format != FORMAT || !rows.remainder().is_empty() {
@@ -130,7 +130,7 @@ impl HistoryRangesReport {
             let range = DurableHistoryRange { from: number(row, 1)?, to: number(row, 2)? };
             Some((number(row, 0)?, range))
         };
-        rows.map(row).collect::<Option<_>>().map(HistoryRangesReport)
+        rows.map(row).collect::<Option<_>>().map(DurableHistoryRangesReport)
     }
 }
 
@@ -181,15 +181,19 @@ mod tests {
     fn durable_ranges_round_trip_and_truncated_frames_are_rejected() {
         let held = |from, to| DurableHistoryRange { from, to };
         let all = BTreeMap::from([(7, held(1, 90)), (9, held(5, 4))]);
-        let bytes = HistoryRangesReport(all.clone()).encode();
-        assert_eq!(HistoryRangesReport::decode(&bytes).map(|histories| histories.0), Some(all));
-        assert!(HistoryRangesReport::decode(&bytes[..40]).is_none());
+        let bytes = DurableHistoryRangesReport(all.clone()).encode();
+        assert_eq!(
+            DurableHistoryRangesReport::decode(&bytes).map(|histories| histories.0),
+            Some(all)
+        );
+        assert!(DurableHistoryRangesReport::decode(&bytes[..40]).is_none());
         assert!(
-            HistoryRangesReport::decode(&[FORMAT + 1]).is_none()
-                && HistoryRangesReport::decode(&[]).is_none()
+            DurableHistoryRangesReport::decode(&[FORMAT + 1]).is_none()
+                && DurableHistoryRangesReport::decode(&[]).is_none()
         );
         assert!(
-            HistoryRangesReport::decode(&[FORMAT]).is_some_and(|histories| histories.0.is_empty())
+            DurableHistoryRangesReport::decode(&[FORMAT])
+                .is_some_and(|histories| histories.0.is_empty())
         );
     }
 }

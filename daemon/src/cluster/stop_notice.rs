@@ -67,7 +67,7 @@ impl PeerStopNotices {
     }
 
     /// Removes and returns the notices of members that stopped with a fatal error.
-    pub fn take_failed(&self) -> Vec<(u64, PeerShutdownNotice)> {
+    pub fn take_fatal_error_notices(&self) -> Vec<(u64, PeerShutdownNotice)> {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = notices.extract_if(.., |_, (_, notice)| !notice.why.is_empty());
         failed.map(|(member, (_, notice))| (member, notice)).collect()
@@ -96,7 +96,7 @@ mod tests {
         notices.insert(1, PeerShutdownNotice { time: Time(1), why: String::new() });
         notices.insert(2, PeerShutdownNotice { time: Time(2), why: "disk".into() });
         assert_eq!(notices.get(2).map(|notice| notice.why).as_deref(), Some("disk"));
-        assert_eq!(notices.take_failed().len(), 1);
-        assert!(notices.take_failed().is_empty() && notices.get(1).is_some());
+        assert_eq!(notices.take_fatal_error_notices().len(), 1);
+        assert!(notices.take_fatal_error_notices().is_empty() && notices.get(1).is_some());
     }
 }

@@ -1,7 +1,7 @@
 //! Starts the runs of schedules when they are due.
 
 use crate::engine::Engine;
-use crate::engine::retry_errors::RetryErrorSlot;
+use crate::engine::retry_errors::TaskLastErrorHandle;
 use crate::local::wall_clock::time_zone;
 use crate::pipeline::scheduled_run::submit_run;
 use futures_util::future::join_all;
@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::schedules::RewindSchedulesProposal;
 use tiebeam_core::{Body, State};
-use tiebeam_jobs::schedules::due_runs::ScheduleTimer;
+use tiebeam_jobs::schedules::due_runs::ScheduleDueTimeCache;
 use tiebeam_proto::time::Time;
 
 #[derive(Default)]
 pub(super) struct CronController {
-    timer: ScheduleTimer,
+    timer: ScheduleDueTimeCache,
     /// Present while a schedule's time zone is unknown on this node.
-    zone_problem: Option<RetryErrorSlot>,
+    zone_problem: Option<TaskLastErrorHandle>,
 }
 
 impl CronController {
@@ -25,13 +25,13 @@ impl CronController {
         if !self.timer.lacks_time_zone() {
             self.zone_problem = None;
         } else if self.zone_problem.is_none() {
-            let slot = engine.retry_errors.create_slot("time_zone", String::new());
+            let slot = engine.retry_errors.register_task("time_zone", String::new());
             slot.set_error(
                 "a schedule does not run, because the master lacks its time zone".into(),
             );
             self.zone_problem = Some(slot);
         }
-        if self.timer.needs_rewind(now) {
+        if self.timer.needs_cursor_rewind(now) {
             // If the proposal is lost, the next poll repeats it.
             let _ =
                 engine.proposer.propose(Body::RewindSchedules(RewindSchedulesProposal {})).await;

@@ -2,11 +2,11 @@
 //! failover. A step is a log entry and not a job, because a job could wait for a lock. The loop
 //! also starts the jobs that replace a dead node by a reserve, and that end an overflowing archive.
 
-use super::root_job_runner::{self, AutomaticRootJobRequest};
-use crate::background::database_agents::wait_for_database_change;
+use super::controller_job_runner::{self, ControllerJobRequest};
+use crate::background::postgres_agent_supervisor::wait_for_database_change;
 use crate::cluster::peer_rpc;
 use crate::engine::Engine;
-use crate::engine::database_statuses::NodeInstanceStatuses;
+use crate::engine::database_statuses::NodeDatabaseStatuses;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,20 +29,20 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 pub async fn run_database_failover(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(IDLE_TICK).await {
         if engine.is_master() && !engine.applied.state().databases.is_empty() {
-            engine.stop.run_until_cancelled(control_databases(&engine)).await;
-            engine.database_statuses.clear_collected();
+            engine.stop.run_until_cancelled(run_failover_for_term(&engine)).await;
+            engine.database_statuses.clear_node_statuses();
         }
     }
 }
 
 /// Runs while this node is the master in one term, and there are databases.
-async fn control_databases(engine: &Arc<Engine>) {
+async fn run_failover_for_term(engine: &Arc<Engine>) {
     let term = engine.applied.state().term;
     let mut polls: BTreeMap<u32, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut controllers: BTreeMap<String, DatabaseFailoverController> = BTreeMap::new();
     let mut replacements: BTreeMap<(String, u32), AbortOnDropHandle<()>> = BTreeMap::new();
     let mut archive_ends: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
-    let mut collected = engine.database_statuses.watch_collected();
+    let mut collected = engine.database_statuses.watch_node_statuses();
     loop {
         let state = engine.applied.state();
         if !engine.is_master() || state.term != term || state.databases.is_empty() {
@@ -75,9 +75,9 @@ async fn control_databases(engine: &Arc<Engine>) {
                 let proposal = DatabaseStepProposal { name: name.clone(), id, epoch, step };
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
             }
-            if let Some(archive) = health.archive_to_end() {
+            if let Some(archive) = health.wal_archive_to_abandon() {
                 let task = running_ends.remove(&archive.name).unwrap_or_else(|| {
-                    AbortOnDropHandle::new(tokio::spawn(end_archive(
+                    AbortOnDropHandle::new(tokio::spawn(stop_wal_archiving(
                         engine,
                         &health.database,
                         archive,
@@ -85,12 +85,14 @@ async fn control_databases(engine: &Arc<Engine>) {
                 });
                 archive_ends.insert(archive.name.clone(), task);
             }
-            dead_nodes.extend(controller.node_to_replace(&health, now_ms).map(|node| (name, node)));
+            dead_nodes.extend(
+                controller.offline_node_to_replace(&health, now_ms).map(|node| (name, node)),
+            );
         }
         replacements.retain(|dead, _| dead_nodes.contains(dead));
         for dead in dead_nodes {
             replacements.entry(dead).or_insert_with_key(|(name, node)| {
-                AbortOnDropHandle::new(tokio::spawn(replace_node(engine, name, *node)))
+                AbortOnDropHandle::new(tokio::spawn(run_node_replacement_job(engine, name, *node)))
             });
         }
         // If a proposal is lost or refused, the next round decides again.
@@ -104,25 +106,29 @@ async fn control_databases(engine: &Arc<Engine>) {
 }
 
 /// Starts `db_suspend_nodes`, and repeats it until the task is aborted.
-fn replace_node(engine: &Arc<Engine>, name: &str, node: u32) -> impl Future<Output = ()> + use<> {
+fn run_node_replacement_job(
+    engine: &Arc<Engine>,
+    name: &str,
+    node: u32,
+) -> impl Future<Output = ()> + use<> {
     let node_name = engine.applied.state().node_name(node);
-    let job = AutomaticRootJobRequest {
+    let job = ControllerJobRequest {
         name: "db_suspend_nodes",
         params: json!({"db_name": name, "node_list": [node.to_string()]}),
         reason: format!("{node_name} has been offline for longer than volume_move_delay"),
         problem: None,
     };
-    root_job_runner::retry_until_aborted(engine.clone(), job)
+    controller_job_runner::repeat_job_until_aborted(engine.clone(), job)
 }
 
 /// Marks the archive as ended, so that the primary drops the WAL that waits for it.
-fn end_archive(
+fn stop_wal_archiving(
     engine: &Arc<Engine>,
     database: &ResolvedDatabase,
     archive: &WalArchiveConfig,
 ) -> impl Future<Output = ()> + use<> {
     let ended = Some(engine.proposer.wall_now().to_rfc3339());
-    let job = AutomaticRootJobRequest {
+    let job = ControllerJobRequest {
         name: "db_set",
         params: json!({
             "db_name": database.name,
@@ -133,17 +139,17 @@ fn end_archive(
         reason: format!("more WAL than wal_keep_size waits for {}", archive.volume),
         problem: None,
     };
-    root_job_runner::retry_until_aborted(engine.clone(), job)
+    controller_job_runner::repeat_job_until_aborted(engine.clone(), job)
 }
 
 async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {
-    engine.database_statuses.set_collected(node, None);
+    engine.database_statuses.store_node_statuses(node, None);
     let mut known = u64::MAX;
     loop {
         match request_statuses(&engine, node, known).await {
             Some(response) => {
                 known = response.version;
-                engine.database_statuses.set_collected(node, Some(response));
+                engine.database_statuses.store_node_statuses(node, Some(response));
                 tokio::time::sleep(POLL_PAUSE).await;
             }
             None => {
@@ -154,9 +160,9 @@ async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {
     }
 }
 
-async fn request_statuses(engine: &Engine, node: u32, known: u64) -> Option<NodeInstanceStatuses> {
+async fn request_statuses(engine: &Engine, node: u32, known: u64) -> Option<NodeDatabaseStatuses> {
     if node == engine.identity.node_id {
-        return Some(engine.database_statuses.poll_local(known).await);
+        return Some(engine.database_statuses.long_poll_local_statuses(known).await);
     }
     let member = engine.applied.state().members.get(&node)?.raft_id;
     let request = peer_rpc::build_get_request(format!("/database-statuses/{known}"));

@@ -1,6 +1,6 @@
 //! Deletes a firmware snapshot when its `expires` has passed.
 
-use super::root_job_runner::AutomaticRootJobRequest;
+use super::controller_job_runner::ControllerJobRequest;
 use serde_json::json;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
@@ -25,8 +25,8 @@ impl FirmwareSnapshotExpiry {
         now >= self.expires
     }
 
-    pub fn to_delete_job(&self) -> AutomaticRootJobRequest {
-        AutomaticRootJobRequest {
+    pub fn to_delete_job(&self) -> ControllerJobRequest {
+        ControllerJobRequest {
             name: "firmware_snapshot_delete",
             params: json!({"name": self.name}),
             reason: "expired".to_owned(),

@@ -3,28 +3,28 @@
 //!
 //! Due work is derived from State alone, so a new master continues where the old one stopped.
 
+mod controller_job_runner;
 mod cron;
 pub mod database_failover;
 mod deferred_jobs;
-mod device_return;
+mod device_return_to_service;
 mod firmware_snapshot_expiry;
-mod root_job_runner;
 mod template_rollout;
-mod unconfirmed_revert;
+mod unconfirmed_change_revert;
 
 use crate::engine::Engine;
+use controller_job_runner::ControllerJobRequest;
 use cron::CronController;
-use device_return::DeviceReservedByJob;
+use device_return_to_service::DeviceReservedByJob;
 use firmware_snapshot_expiry::FirmwareSnapshotExpiry;
-use root_job_runner::AutomaticRootJobRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_jobs::templates::due_rollouts::{AutomaticTemplates, DueRollout};
+use tiebeam_jobs::templates::due_rollouts::{AutoRolloutTemplateCache, DueTemplateRollout};
 use tiebeam_proto::time::Time;
 use tokio_util::task::AbortOnDropHandle;
-use unconfirmed_revert::OverdueChange;
+use unconfirmed_change_revert::ConfigChangeToRevert;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,13 +33,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 enum AutoStartedJob {
     Return(DeviceReservedByJob),
     Expiry(FirmwareSnapshotExpiry),
-    Revert(OverdueChange),
-    Rollout(DueRollout),
+    Revert(ConfigChangeToRevert),
+    Rollout(DueTemplateRollout),
 }
 
 impl AutoStartedJob {
-    fn all_from_state(state: &State) -> BTreeSet<AutoStartedJob> {
-        let returns = device_return::held_devices(state).map(AutoStartedJob::Return);
+    fn list_returns_and_expiries(state: &State) -> BTreeSet<AutoStartedJob> {
+        let returns = device_return_to_service::held_devices(state).map(AutoStartedJob::Return);
         let expiries =
             firmware_snapshot_expiry::expiring_snapshots(state).map(AutoStartedJob::Expiry);
         returns.chain(expiries).collect()
@@ -55,7 +55,7 @@ impl AutoStartedJob {
         }
     }
 
-    fn to_root_job(&self) -> AutomaticRootJobRequest {
+    fn to_job_request(&self) -> ControllerJobRequest {
         match self {
             AutoStartedJob::Return(device) => device.to_return_job(),
             AutoStartedJob::Expiry(snapshot) => snapshot.to_delete_job(),
@@ -71,7 +71,7 @@ pub async fn run_controllers(engine: Arc<Engine>) {
     let mut last_revisions = [None; 2];
     let mut tasks: BTreeMap<AutoStartedJob, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut cron = CronController::default();
-    let mut templates = AutomaticTemplates::default();
+    let mut templates = AutoRolloutTemplateCache::default();
     let pause = |cron: &CronController| {
         let until_due = cron.time_until_due(engine.proposer.wall_now());
         until_due.map_or(POLL_INTERVAL, |until_due| until_due.min(POLL_INTERVAL))
@@ -89,11 +89,14 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
-            due_jobs = AutoStartedJob::all_from_state(&state);
+            due_jobs = AutoStartedJob::list_returns_and_expiries(&state);
         }
         templates.refresh(&state);
-        let overdue =
-            unconfirmed_revert::overdue_changes(&state, engine.now_for_expiry(), &templates);
+        let overdue = unconfirmed_change_revert::changes_to_revert(
+            &state,
+            engine.now_for_expiry(),
+            &templates,
+        );
         let rollouts = template_rollout::due_rollouts(&engine, &state, &templates).into_iter();
         let urgent =
             overdue.map(AutoStartedJob::Revert).chain(rollouts.map(AutoStartedJob::Rollout));
@@ -106,8 +109,10 @@ pub async fn run_controllers(engine: Arc<Engine>) {
         for due_job in due_jobs.iter().chain(&urgent).filter(|due_job| due_job.is_due(&state, now))
         {
             tasks.entry(due_job.clone()).or_insert_with(|| {
-                let task =
-                    root_job_runner::retry_until_aborted(engine.clone(), due_job.to_root_job());
+                let task = controller_job_runner::repeat_job_until_aborted(
+                    engine.clone(),
+                    due_job.to_job_request(),
+                );
                 AbortOnDropHandle::new(tokio::spawn(task))
             });
         }

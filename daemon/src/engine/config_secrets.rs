@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 /// Decrypts the secret at these path segments, and parses it. Returns `None` if there is none, or
 /// if this node has not fetched the cluster key yet.
-pub fn open_secret<T: DeserializeOwned>(
+pub fn decrypt_secret<T: DeserializeOwned>(
     engine: &Engine,
     state: &State,
     segments: &[&str],
@@ -28,7 +28,7 @@ fn escape_non_ascii(text: &str) -> String {
 }
 
 /// Adds each text and number in a secret value to `texts`, also as JSON spells it.
-pub fn collect_secret_texts(secret: &Value, texts: &mut Vec<Zeroizing<String>>) {
+pub fn collect_strings_to_redact(secret: &Value, texts: &mut Vec<Zeroizing<String>>) {
     match secret {
         Value::String(text) => {
             let quoted = secret.to_string();
@@ -37,24 +37,26 @@ pub fn collect_secret_texts(secret: &Value, texts: &mut Vec<Zeroizing<String>>) 
             texts.extend(spellings.map(Zeroizing::new));
         }
         Value::Number(number) => texts.push(Zeroizing::new(number.to_string())),
-        Value::Array(items) => items.iter().for_each(|item| collect_secret_texts(item, texts)),
-        Value::Object(members) => members.values().for_each(|it| collect_secret_texts(it, texts)),
+        Value::Array(items) => items.iter().for_each(|item| collect_strings_to_redact(item, texts)),
+        Value::Object(members) => {
+            members.values().for_each(|it| collect_strings_to_redact(it, texts))
+        }
         Value::Null | Value::Bool(_) => {}
     }
 }
 
 /// Replaces the sealed secrets in a value of the configuration by their plain values, and adds
 /// those to `texts`. Returns `None` if this node lacks a key.
-pub fn open_all_secrets(
+pub fn decrypt_secrets_in_place(
     engine: &Engine,
     value: &mut Value,
     texts: &mut Vec<Zeroizing<String>>,
 ) -> Option<()> {
     if let Some(sealed) = config_tree::sealed_ciphertext(value) {
         *value = serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
-        collect_secret_texts(value, texts);
+        collect_strings_to_redact(value, texts);
         return Some(());
     }
     let mut members = value.as_object_mut().into_iter().flat_map(|members| members.values_mut());
-    members.try_for_each(|member| open_all_secrets(engine, member, texts))
+    members.try_for_each(|member| decrypt_secrets_in_place(engine, member, texts))
 }

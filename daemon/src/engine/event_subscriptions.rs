@@ -3,7 +3,7 @@
 //! The events are stored in `AppliedStatePublisher`. `rpc_methods/event_subscriptions.rs` matches
 //! them to subscriptions.
 
-use crate::state::job_progress::ProgressUpdate;
+use crate::state::job_progress::JobProgressUpdate;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -71,11 +71,11 @@ impl SubscriptionFilter {
         for (key, value) in object {
             match key.as_str() {
                 "jobs" => {
-                    filter.jobs = parse_jobs(value)
+                    filter.jobs = parse_job_filter(value)
                         .ok_or_else(|| wrong("jobs", "\"mine\", \"all\" or a list of job ids"))?;
                 }
                 "kinds" => {
-                    filter.kinds = parse_kinds(value).ok_or_else(|| {
+                    filter.kinds = parse_event_kinds(value).ok_or_else(|| {
                         wrong("kinds", &format!("a list of {}", KINDS.join(", ")))
                     })?;
                 }
@@ -144,7 +144,7 @@ impl SubscriptionFilter {
     }
 
     /// Whether `user`'s filter selects this progress update.
-    pub fn matches_progress(&self, user: &str, update: &ProgressUpdate) -> bool {
+    pub fn matches_progress(&self, user: &str, update: &JobProgressUpdate) -> bool {
         self.matches_kind("progress") && self.matches_job(user, &update.user, &update.job)
     }
 }
@@ -152,7 +152,7 @@ impl SubscriptionFilter {
 /// The maximum length of a job id.
 const ID_BYTES_MAX: usize = 64;
 
-fn parse_jobs(value: &Value) -> Option<SubscriptionJobFilter> {
+fn parse_job_filter(value: &Value) -> Option<SubscriptionJobFilter> {
     match value {
         Value::Null => Some(SubscriptionJobFilter::Mine),
         Value::String(word) if word == "mine" => Some(SubscriptionJobFilter::Mine),
@@ -166,7 +166,7 @@ fn parse_jobs(value: &Value) -> Option<SubscriptionJobFilter> {
     }
 }
 
-fn parse_kinds(value: &Value) -> Option<BTreeSet<String>> {
+fn parse_event_kinds(value: &Value) -> Option<BTreeSet<String>> {
     if value.is_null() {
         return Some(BTreeSet::new());
     }
@@ -201,11 +201,11 @@ pub struct PolledEventSubscriptions {
 
 #[derive(Default)]
 struct SubscriptionTable {
-    by_id: HashMap<String, Subscription>,
+    by_id: HashMap<String, PolledEventSubscription>,
 }
 
 #[derive(Clone)]
-struct Subscription {
+struct PolledEventSubscription {
     user: String,
     filter: SubscriptionFilter,
     at: SubscriberCursor,
@@ -238,8 +238,12 @@ impl PolledEventSubscriptions {
         let number =
             crate::local::keys::cluster_key::random_bytes::<8>().map_err(|_| rng_error())?;
         let id = format!("s{}", tiebeam_proto::canonical::hex(&number));
-        let subscription =
-            Subscription { user: user.to_owned(), filter, at, last_used: Instant::now() };
+        let subscription = PolledEventSubscription {
+            user: user.to_owned(),
+            filter,
+            at,
+            last_used: Instant::now(),
+        };
         table.by_id.insert(id.clone(), subscription);
         Ok(id)
     }

@@ -14,7 +14,7 @@ use tiebeam_core::State;
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
-    ConfigChangeQuery, HistoryReader, HistoryScanCoverage, RecordQuery, RecordVisitor,
+    ConfigChangeQuery, HistoryReader, HistoryRecordQuery, HistoryScanCoverage, RecordVisitor,
     ScannedHistoryRecord,
 };
 use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
@@ -24,7 +24,7 @@ use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{Outcome, canonical, report};
 use tiebeamd_store::history::{
     HistoryError, HistoryFilter, HistoryRecordIndexFields, HistoryRecordTypeFilter,
-    PAGE_RECORDS_MAX, changes_path,
+    PAGE_RECORDS_MAX, record_changes_path,
 };
 
 /// The maximum difference between a record's time in the index and the time in the record itself. A
@@ -65,12 +65,12 @@ impl RecordsBetweenClockSteps {
     /// Returns the clock offset with which a record's corrected time falls in the queried period,
     /// if there is one. A clock jump is logged slightly after it happens, so the records just
     /// before that log entry may already have the new time.
-    fn matching_offset(
+    fn clock_offset_if_in_period(
         &self,
-        query: &RecordQuery,
+        query: &HistoryRecordQuery,
         facts: &HistoryRecordIndexFields,
     ) -> Option<i64> {
-        let ended = facts.master_end_time();
+        let ended = facts.end_by_master_clock();
         let is_after_step = |(step, _): &(Time, i64)| {
             (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
         };
@@ -84,7 +84,7 @@ impl RecordsBetweenClockSteps {
         })
     }
 
-    fn history_filter(&self, query: &RecordQuery) -> HistoryFilter {
+    fn history_filter(&self, query: &HistoryRecordQuery) -> HistoryFilter {
         let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
         let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
         HistoryFilter {
@@ -149,7 +149,7 @@ impl<'a> HistoryScanner<'a> {
     ) -> Result<ControlFlow<T>, JobError> {
         let until =
             filter.until.filter(|_| !matches!(filter.subjects, HistoryRecordTypeFilter::Events(_)));
-        for (index, facts) in self.late_committed_changes(until, owner, last)? {
+        for (index, facts) in self.config_changes_indexed_late(until, owner, last)? {
             let fits = index >= filter.first_record
                 && filter.name.as_ref().is_none_or(|name| *name == facts.name);
             if fits && let Break(end) = visit(index, facts)? {
@@ -165,11 +165,11 @@ impl<'a> HistoryScanner<'a> {
 
     /// The records of config changes that have no commit timestamp yet, newest first. The records
     /// get provisional indices after the head of the hash chain.
-    fn uncommitted_changes(
+    fn unarchived_config_changes(
         &self,
         owner: Option<&JobVisibilityScope>,
     ) -> Vec<(u64, Arc<JobRecord>)> {
-        let records = super::record_lookup::uncommitted_records(&self.state);
+        let records = super::record_lookup::unarchived_revision_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
         let is_visible = |record: &JobRecord| {
@@ -181,7 +181,7 @@ impl<'a> HistoryScanner<'a> {
     /// The config changes whose jobs ended by `until`, but which the history index lists under a
     /// later time, newest first. This happens to the last changes before an outage, which get their
     /// commit timestamp only when the cluster is back.
-    fn late_committed_changes(
+    fn config_changes_indexed_late(
         &self,
         until: Option<Time>,
         owner: Option<&JobVisibilityScope>,
@@ -217,7 +217,7 @@ impl<'a> HistoryScanner<'a> {
 
     /// Splits the history into spans at the points where the master's wall clock jumped. The newest
     /// span comes first.
-    fn clock_spans(&self) -> Result<Vec<RecordsBetweenClockSteps>, JobError> {
+    fn split_at_clock_steps(&self) -> Result<Vec<RecordsBetweenClockSteps>, JobError> {
         let mut spans = Vec::new();
         let mut span = RecordsBetweenClockSteps {
             first: 0,
@@ -241,7 +241,7 @@ impl<'a> HistoryScanner<'a> {
 
     /// Determines whether a scan that reached the oldest record has covered everything since
     /// `since`, or was cut short by a gap or by deleted records.
-    fn coverage_since(&self, since: Option<Time>) -> Result<HistoryScanCoverage, JobError> {
+    fn scan_coverage_since(&self, since: Option<Time>) -> Result<HistoryScanCoverage, JobError> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
         let time_from = |index: u64| {
@@ -263,11 +263,11 @@ impl<'a> HistoryScanner<'a> {
 impl HistoryReader for HistoryScanner<'_> {
     fn scan_records(
         &self,
-        query: &RecordQuery,
+        query: &HistoryRecordQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         let owner = query.owner.as_ref();
-        for (index, record) in self.uncommitted_changes(owner) {
+        for (index, record) in self.unarchived_config_changes(owner) {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
             let canonical = &canonical::of_sorted(&*record);
@@ -278,16 +278,16 @@ impl HistoryReader for HistoryScanner<'_> {
             }
         }
         let mut count = 0;
-        for span in self.clock_spans()? {
+        for span in self.split_at_clock_steps()? {
             let filter = span.history_filter(query);
             let end = self.visit_period_backwards(filter, owner, span.last, |index, facts| {
-                let Some(off_us) = span.matching_offset(query, &facts) else {
+                let Some(off_us) = span.clock_offset_if_in_period(query, &facts) else {
                     return Ok(Continue(()));
                 };
                 let off_us = if off_us.saturating_abs() > TOLERANCE_US { off_us } else { 0 };
                 count += 1;
                 if count > RECORDS_READ_MAX {
-                    let time = Time(facts.master_end_time().saturating_sub(off_us));
+                    let time = Time(facts.end_by_master_clock().saturating_sub(off_us));
                     return Ok(Break(HistoryScanCoverage::Limit { time, revision: None }));
                 }
                 let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
@@ -298,7 +298,7 @@ impl HistoryReader for HistoryScanner<'_> {
                 return Ok(coverage);
             }
         }
-        self.coverage_since(query.since)
+        self.scan_coverage_since(query.since)
     }
 
     fn scan_config_changes(
@@ -309,13 +309,13 @@ impl HistoryReader for HistoryScanner<'_> {
         let owner = query.owner.as_ref();
         let last = query.last_revision.unwrap_or(u64::MAX);
         let mut offer = |index: u64, canonical: &[u8]| {
-            if !changes_path(canonical, query.path.as_str()) {
+            if !record_changes_path(canonical, query.path.as_str()) {
                 return Continue(());
             }
             visit(ScannedHistoryRecord { index, canonical, off_us: 0 })
                 .map_break(|()| HistoryScanCoverage::Complete)
         };
-        for (index, record) in self.uncommitted_changes(owner) {
+        for (index, record) in self.unarchived_config_changes(owner) {
             let revision = record.result.result_revision.unwrap_or(0);
             if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
                 return Ok(HistoryScanCoverage::Complete);
@@ -365,7 +365,7 @@ impl HistoryReader for HistoryScanner<'_> {
                 return Ok(coverage);
             }
         }
-        self.coverage_since(query.since)
+        self.scan_coverage_since(query.since)
     }
 
     fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError> {

@@ -1,4 +1,4 @@
-//! The table of in-flight locks ([`tiebeam_executor::call_admission::ProposedJobLocks`]) that this
+//! The table of in-flight locks ([`tiebeam_executor::call_admission::InFlightJobLocks`]) that this
 //! node's calls share. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use tiebeam_executor::call_admission::{self, AdmittedCall};
 /// A shared handle to the table of in-flight locks.
 #[derive(Clone, Default)]
 pub struct InflightJobLockTable {
-    table: Arc<Mutex<call_admission::ProposedJobLocks>>,
+    table: Arc<Mutex<call_admission::InFlightJobLocks>>,
 }
 
 /// Holds in-flight locks, and releases them when dropped.
@@ -19,7 +19,7 @@ pub struct InflightLockGuard {
 }
 
 impl InflightJobLockTable {
-    fn table(&self) -> MutexGuard<'_, call_admission::ProposedJobLocks> {
+    fn table(&self) -> MutexGuard<'_, call_admission::InFlightJobLocks> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

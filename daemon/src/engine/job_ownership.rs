@@ -19,7 +19,7 @@ pub struct FirstJobByAccountCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
     /// Builds the `JobVisibilityScope` that decides which jobs this user may see.
-    pub fn job_viewer(&self, user: &str) -> JobVisibilityScope {
+    pub fn job_visibility_for_user(&self, user: &str) -> JobVisibilityScope {
         JobVisibilityScope::new(
             &self.applied.state(),
             user,
@@ -33,7 +33,7 @@ impl Engine {
         if let Some(first) = state.first_jobs.get(user) {
             return *first;
         }
-        if tiebeam_core::bucket_files::bucket_of_login(user).is_some() {
+        if tiebeam_core::bucket_files::bucket_of_history_user(user).is_some() {
             return 0;
         }
         let Some(revision) = account_creation_revision(&state.config, user) else {

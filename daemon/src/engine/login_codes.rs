@@ -23,9 +23,9 @@ pub struct LoginOrDownloadCodeGrant {
 
 /// The issued one-time codes, as a map from a code's hash to its expiry and grant.
 #[derive(Default)]
-pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginOrDownloadCodeGrant)>>);
+pub struct OneTimeBrowserCodes(Mutex<BTreeMap<String, (Instant, LoginOrDownloadCodeGrant)>>);
 
-impl LoginCodes {
+impl OneTimeBrowserCodes {
     fn lock_and_prune(
         &self,
     ) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginOrDownloadCodeGrant)>> {

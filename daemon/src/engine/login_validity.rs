@@ -5,7 +5,7 @@ use super::hourly_quota::PerUserHourlyQuota;
 use super::propose_to_master::propose_via_master;
 use crate::auth;
 use std::sync::{Arc, LazyLock};
-use tiebeam_core::api_tokens::ApiTokenUse;
+use tiebeam_core::api_tokens::ApiTokenUsedProposal;
 use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
 use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
@@ -41,10 +41,10 @@ pub fn note_api_token_use(engine: &Arc<Engine>, caller: &AuthenticatedCaller) {
     let AuthMethod::ApiToken { id, .. } = &caller.via else { return };
     let state = engine.applied.state();
     let token = state.api_tokens.get(id.as_str());
-    let is_new = token.is_some_and(|token| token.is_new_use(engine.proposer.wall_now()));
+    let is_new = token.is_some_and(|token| token.is_last_used_outdated(engine.proposer.wall_now()));
     if is_new && REPORTED_USES.try_consume(id, 1, 1) {
         let engine = engine.clone();
-        let used = Body::TokenUsed(ApiTokenUse { id: id.clone() });
+        let used = Body::TokenUsed(ApiTokenUsedProposal { id: id.clone() });
         tokio::spawn(async move { propose_via_master(&engine, used).await });
     }
 }

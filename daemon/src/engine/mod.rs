@@ -5,8 +5,9 @@
 //! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
+pub mod bucket_sync_queue;
 pub mod cluster_yaml_revision;
-pub mod config_read_right;
+pub mod config_read_permission;
 pub mod config_secrets;
 pub mod database_statuses;
 pub mod event_subscriptions;
@@ -16,7 +17,6 @@ pub mod inflight_locks;
 pub mod job_ownership;
 pub mod login_codes;
 pub mod login_validity;
-pub mod pending_files;
 pub mod postgres_process;
 pub mod probe_process;
 pub mod propose_to_master;
@@ -24,20 +24,20 @@ pub mod record_lookup;
 pub mod retry_errors;
 pub mod unrecorded_read_results;
 pub mod user_directory;
-pub mod wait_limits;
+pub mod waiting_call_limits;
 
 use crate::auth::Authenticator;
 use crate::engine::cluster_yaml_revision::ClusterYamlRevisionWatch;
 use crate::engine::inflight_locks::InflightJobLockTable;
-use crate::engine::unrecorded_read_results::VolatileResults;
-use crate::engine::wait_limits::WaitingCallLimiter;
+use crate::engine::unrecorded_read_results::UnrecordedReadResultStore;
+use crate::engine::waiting_call_limits::WaitingCallLimiter;
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
 use crate::state::applied_state::AppliedStatePublisher;
-use crate::state::metrics::Metrics;
+use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::Proposer;
 use crate::state::raft_role::RaftLeadershipView;
 use arc_swap::ArcSwap;
@@ -82,11 +82,11 @@ pub struct Engine {
     /// This member's firmware images and bucket files.
     pub file_store: Arc<tiebeamd_store::file_store::FileStore>,
     /// The bucket files for which this member has work to do.
-    pub pending_files: pending_files::PendingFileTable,
+    pub pending_files: bucket_sync_queue::BucketSyncQueue,
     /// The last errors of the background work that this master is retrying.
     pub retry_errors: retry_errors::LastErrorByTask,
     /// One-time codes for console logins and downloads.
-    pub codes: login_codes::LoginCodes,
+    pub codes: login_codes::OneTimeBrowserCodes,
     /// Events and logins that this node observed and that may not be replicated yet.
     pub observations: Arc<ObservationSpool>,
     /// Authenticates callers.
@@ -94,7 +94,7 @@ pub struct Engine {
     /// The locks of jobs whose changes have been proposed but not yet applied.
     pub inflight_locks: InflightJobLockTable,
     /// Results of unrecorded (volatile) read jobs, which have no history record.
-    pub volatile: VolatileResults,
+    pub volatile: UnrecordedReadResultStore,
     /// Event subscriptions of polling clients.
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
     pub wait_limits: Arc<WaitingCallLimiter>,
@@ -107,7 +107,7 @@ pub struct Engine {
     pub published: ClusterYamlRevisionWatch,
     /// Monitors the free disk space.
     pub space: Arc<DiskSpaceMonitor>,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<NodeMetrics>,
     /// The certificate that clients see.
     pub tls: Arc<ClientListenerTlsConfig>,
     /// The certificate that peers see.

@@ -1,7 +1,7 @@
 //! Starts `tiebeamd postgres`, the child process that runs as the databases' system user.
 
 use super::Engine;
-use super::config_secrets::open_secret;
+use super::config_secrets::decrypt_secret;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,8 +11,8 @@ use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_databases::backup_requests::BackupStore;
 use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
-use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
-use tiebeamd_postgres::{REQUEST, SUBCOMMAND, VolumeRequestInput};
+use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
+use tiebeamd_postgres::{PostgresHelperInput, REQUEST, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -29,20 +29,24 @@ pub fn postgres_command(program: &Path, mode: &str) -> Command {
 
 /// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
 /// the cluster key yet.
-pub fn open_passwords(engine: &Engine, state: &State, name: &str) -> Option<DatabasePasswords> {
-    let first: DatabasePasswords = open_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
-    let changed = open_secret(engine, state, &[SECTION, name, ADMIN_PASSWORD_KEY]);
+pub fn decrypt_database_passwords(
+    engine: &Engine,
+    state: &State,
+    name: &str,
+) -> Option<DatabasePasswords> {
+    let first: DatabasePasswords = decrypt_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
+    let changed = decrypt_secret(engine, state, &[SECTION, name, ADMIN_PASSWORD_KEY]);
     Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
 /// A remote volume with its secret key. A credential that cannot be opened gives keys that the
 /// store refuses, because no keys would mean the machine's role.
-pub fn open_backup_store(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
+pub fn backup_store_with_keys(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
     let entry = state.config.get_by_segments(&["remote_volumes", name])?;
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
     let open_keys = |credential: &str| {
         let entry = state.config.get_by_segments(&["credentials", credential])?;
-        let secret: String = open_secret(engine, state, &["credentials", credential, "secret"])?;
+        let secret: String = decrypt_secret(engine, state, &["credentials", credential, "secret"])?;
         let user = entry.string_field("user")?;
         // A line break would add options to pgBackRest's configuration file.
         let one_line =
@@ -59,13 +63,13 @@ pub fn open_backup_store(engine: &Engine, state: &State, name: &str) -> Option<B
 }
 
 /// The standard input for one request. It may hold a password.
-pub fn request_input(
+pub fn encode_volume_request(
     settings: &DatabaseNodeSettings,
     listen: IpAddr,
     request: VolumeNodeRequest,
     store: Option<BackupStore>,
 ) -> zeroize::Zeroizing<Vec<u8>> {
-    let input = VolumeRequestInput { settings: settings.clone(), listen, request, store };
+    let input = PostgresHelperInput { settings: settings.clone(), listen, request, store };
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
 }
 
@@ -73,7 +77,11 @@ pub fn request_input(
 ///
 /// # Errors
 /// The text says for the operator why the request failed.
-pub async fn run_request(program: &Path, input: &[u8], timeout_s: u64) -> Result<Vec<u8>, String> {
+pub async fn run_volume_request(
+    program: &Path,
+    input: &[u8],
+    timeout_s: u64,
+) -> Result<Vec<u8>, String> {
     let run = async {
         let mut command = postgres_command(program, REQUEST);
         let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;

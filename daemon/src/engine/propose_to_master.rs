@@ -14,7 +14,7 @@ pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     let header =
         RaftProposalHeader { wall: engine.proposer.wall_now(), elapsed_us: 0, proposer: 0 };
     let bytes = Proposal { header, body }.encode();
-    let request = peer_rpc::post_request("/propose".to_owned(), bytes);
+    let request = peer_rpc::build_post_request("/propose".to_owned(), bytes);
     let mut role = engine.role.clone();
     tokio::select! {
         response = engine.cluster.request_peer(master, request, peer_rpc::RESPONSE_TIMEOUT) => {

@@ -45,7 +45,7 @@ impl Engine {
             return Ok(None);
         }
         let floor = self.applied.state().chain.floor_index.max(1);
-        let found = lookup_checking_gaps(
+        let found = lookup_or_fail_on_gap(
             || !self.history.gaps(floor).is_empty(),
             || {
                 self.history.job_record(id).map_err(|error| {
@@ -62,7 +62,7 @@ impl Engine {
 /// Looks up a record, and distinguishes "never existed" from "may be in a history gap". Gaps must
 /// be checked before the lookup. If a gap is filled between the two steps, the lookup finds the
 /// record. A gap that opens later removes no records.
-fn lookup_checking_gaps<T>(
+fn lookup_or_fail_on_gap<T>(
     has_gap: impl FnOnce() -> bool,
     lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
 ) -> Result<Option<T>, HistoryUnreadable> {
@@ -78,7 +78,7 @@ fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
 }
 
 /// Records of jobs that created a revision and have no commit timestamp yet, newest first.
-pub(super) fn uncommitted_records(state: &State) -> Vec<Arc<JobRecord>> {
+pub(super) fn unarchived_revision_records(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
     records.sort_by_key(|record| std::cmp::Reverse(record.result.result_revision));
@@ -99,7 +99,7 @@ pub fn list_revision_records(
     let below = below.unwrap_or(u64::MAX);
     let wanted = |record: &Arc<JobRecord>| record.result.result_revision < Some(below);
     let mut records: Vec<_> =
-        uncommitted_records(&state).into_iter().filter(wanted).take(limit).collect();
+        unarchived_revision_records(&state).into_iter().filter(wanted).take(limit).collect();
     let lowest = records.last().and_then(|record| record.result.result_revision);
     let mut upto = Some(lowest.unwrap_or(below).saturating_sub(1));
     while let Some(from) = upto
@@ -121,7 +121,7 @@ pub fn find_revision_record(
     engine: &Engine,
     revision: u64,
 ) -> Result<Option<Arc<JobRecord>>, HistoryError> {
-    let live = uncommitted_records(&engine.applied.state());
+    let live = unarchived_revision_records(&engine.applied.state());
     if let Some(record) = live.into_iter().find(|r| r.result.result_revision == Some(revision)) {
         return Ok(Some(record));
     }
@@ -177,12 +177,15 @@ mod tests {
         let filled = Cell::new(false);
         let has_gap = || !filled.replace(true);
         let lookup = || Ok(filled.replace(true).then_some(7));
-        assert!(matches!(lookup_checking_gaps(has_gap, lookup), Ok(Some(7))));
-        assert!(matches!(lookup_checking_gaps(|| true, || Ok(None::<u8>)), Err(HistoryUnreadable)));
-        assert!(matches!(lookup_checking_gaps(|| false, || Ok(None::<u8>)), Ok(None)));
-        assert!(matches!(lookup_checking_gaps(|| true, || Ok(Some(7))), Ok(Some(7))));
+        assert!(matches!(lookup_or_fail_on_gap(has_gap, lookup), Ok(Some(7))));
+        assert!(matches!(
+            lookup_or_fail_on_gap(|| true, || Ok(None::<u8>)),
+            Err(HistoryUnreadable)
+        ));
+        assert!(matches!(lookup_or_fail_on_gap(|| false, || Ok(None::<u8>)), Ok(None)));
+        assert!(matches!(lookup_or_fail_on_gap(|| true, || Ok(Some(7))), Ok(Some(7))));
         assert!(
-            lookup_checking_gaps(|| false, || Err::<Option<u8>, _>(HistoryUnreadable)).is_err()
+            lookup_or_fail_on_gap(|| false, || Err::<Option<u8>, _>(HistoryUnreadable)).is_err()
         );
     }
 }

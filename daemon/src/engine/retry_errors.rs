@@ -13,7 +13,7 @@ pub struct LastErrorByTask(Arc<Mutex<RetryErrorsByTask>>);
 
 /// A handle through which a retrying task records its last error. Dropping the handle removes the
 /// error.
-pub struct RetryErrorSlot(LastErrorByTask, (&'static str, String));
+pub struct TaskLastErrorHandle(LastErrorByTask, (&'static str, String));
 
 impl LastErrorByTask {
     fn lock_errors(&self) -> MutexGuard<'_, RetryErrorsByTask> {
@@ -22,8 +22,8 @@ impl LastErrorByTask {
 
     /// Creates the handle through which a retrying task records its last error, under the key
     /// `kind` and `subject`. No error is recorded yet.
-    pub fn create_slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
-        RetryErrorSlot(self.clone(), (kind, subject))
+    pub fn register_task(&self, kind: &'static str, subject: String) -> TaskLastErrorHandle {
+        TaskLastErrorHandle(self.clone(), (kind, subject))
     }
 
     /// The last errors of all retried tasks of one kind, by subject.
@@ -36,14 +36,14 @@ impl LastErrorByTask {
     }
 }
 
-impl RetryErrorSlot {
+impl TaskLastErrorHandle {
     /// Notes the newest failure.
     pub fn set_error(&self, why: String) {
         self.0.lock_errors().insert(self.1.clone(), why);
     }
 }
 
-impl Drop for RetryErrorSlot {
+impl Drop for TaskLastErrorHandle {
     fn drop(&mut self) {
         self.0.lock_errors().remove(&self.1);
     }

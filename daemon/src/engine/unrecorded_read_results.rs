@@ -17,13 +17,13 @@ const IDS_PER_RUN: u64 = 1_000_000_000;
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// The in-memory store for the results of unrecorded (volatile) read jobs.
-pub struct VolatileResults {
+pub struct UnrecordedReadResultStore {
     node: u32,
-    inner: Mutex<VolatileReadResultQueues>,
+    inner: Mutex<UnrecordedReadResultQueues>,
 }
 
 #[derive(Default)]
-struct VolatileReadResultQueues {
+struct UnrecordedReadResultQueues {
     last: u64,
     /// Results of `job_start`, which their callers have not fetched yet.
     undelivered: UnrecordedReadResultQueue,
@@ -45,22 +45,22 @@ struct UnrecordedReadResult {
     json: Vec<u8>,
 }
 
-impl VolatileResults {
+impl UnrecordedReadResultStore {
     /// Creates an empty store whose job ids are derived from `term`, the raft term in which this
     /// node started. Only a leader issues job ids, so a node that has issued any restarts in a
     /// later term and never reuses an id.
-    pub fn new(node: u32, term: u64) -> VolatileResults {
+    pub fn new(node: u32, term: u64) -> UnrecordedReadResultStore {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
-        VolatileResults {
+        UnrecordedReadResultStore {
             node,
-            inner: Mutex::new(VolatileReadResultQueues {
+            inner: Mutex::new(UnrecordedReadResultQueues {
                 last,
-                ..VolatileReadResultQueues::default()
+                ..UnrecordedReadResultQueues::default()
             }),
         }
     }
 
-    fn lock_results(&self) -> MutexGuard<'_, VolatileReadResultQueues> {
+    fn lock_results(&self) -> MutexGuard<'_, UnrecordedReadResultQueues> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,7 +113,7 @@ impl UnrecordedReadResultQueue {
 }
 
 /// Whether a job id belongs to an unrecorded (volatile) read.
-pub fn is_volatile_id(id: &str) -> bool {
+pub fn is_unrecorded_job_id(id: &str) -> bool {
     id.split_once(".v").is_some_and(|(node, number)| {
         [node, number].iter().all(|part| {
             !part.is_empty() && part.len() < 20 && part.bytes().all(|byte| byte.is_ascii_digit())
@@ -128,15 +128,15 @@ mod tests {
 
     #[test]
     fn ids_are_not_reused_after_a_restart() {
-        let first = |term| VolatileResults::new(11, term).next_id();
+        let first = |term| UnrecordedReadResultStore::new(11, term).next_id();
         assert_eq!(first(1), "11.v1", "a new cluster");
         assert_ne!(first(2), first(3));
-        assert!(is_volatile_id(&first(1_000_000)));
+        assert!(is_unrecorded_job_id(&first(1_000_000)));
     }
 
     #[test]
     fn delivered_results_do_not_evict_undelivered_ones() {
-        let results = VolatileResults::new(11, 1);
+        let results = UnrecordedReadResultStore::new(11, 1);
         let result = |bytes: usize| {
             let mut result = ResultObject::finished(&results.next_id(), Outcome::Ok, None);
             result.result_output = Some("x".repeat(bytes).into());

@@ -1,6 +1,6 @@
 //! Gives the authenticator access to State's users and password hashes.
 
-use crate::auth::{Account, UserAccountLookup};
+use crate::auth::{LoginAccount, UserAccountLookup};
 use crate::cluster::ClusterHandle;
 use crate::engine::login_validity::accepts_client_certs;
 use crate::local::cert_parsing::is_user_name;
@@ -13,19 +13,19 @@ use tiebeam_core::feature_level;
 use tiebeamd_front::service_trait::ClientCertificate;
 
 /// The users of the applied State.
-pub struct AppliedUserDirectory {
+pub struct ReplicatedUserDirectory {
     applied: Arc<AppliedStatePublisher>,
     cluster: Arc<ClusterHandle>,
     cluster_id: String,
 }
 
-impl AppliedUserDirectory {
+impl ReplicatedUserDirectory {
     pub fn new(
         applied: Arc<AppliedStatePublisher>,
         cluster: Arc<ClusterHandle>,
         cluster_id: String,
-    ) -> AppliedUserDirectory {
-        AppliedUserDirectory { applied, cluster, cluster_id }
+    ) -> ReplicatedUserDirectory {
+        ReplicatedUserDirectory { applied, cluster, cluster_id }
     }
 }
 
@@ -41,12 +41,12 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
     }
 }
 
-fn load_account(state: &State, name: &str) -> Option<Account> {
+fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
     // A bucket's login has a revision too, but no certificate or token may stand for it.
     let credential_revision = state.user_entry_revision(name).filter(|_| is_user_name(name))?;
     let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);
-    Some(Account {
+    Some(LoginAccount {
         name: name.to_owned(),
         enabled: state.is_user_enabled(name),
         credential_revision,
@@ -55,12 +55,12 @@ fn load_account(state: &State, name: &str) -> Option<Account> {
     })
 }
 
-impl UserAccountLookup for AppliedUserDirectory {
-    fn account_by_name(&self, name: &str) -> Option<Account> {
+impl UserAccountLookup for ReplicatedUserDirectory {
+    fn account_by_name(&self, name: &str) -> Option<LoginAccount> {
         load_account(&self.applied.state(), name)
     }
 
-    fn account_by_uid(&self, userid: u32) -> Option<Account> {
+    fn account_by_uid(&self, userid: u32) -> Option<LoginAccount> {
         let state = self.applied.state();
         let users = state.config.get(&path(&["users"]))?;
         let names = users.as_map()?.iter().map(|(name, _)| name.to_string());

@@ -244,7 +244,7 @@ pub fn parse_private_key(pem: &Secret<String>) -> Result<PrivateKeyDer<'static>,
 ///
 /// # Errors
 /// The key or the certificate cannot be parsed, or they do not match.
-pub fn certified_key(
+pub fn build_certified_key(
     key_pem: &Secret<String>,
     chain: Vec<CertificateDer<'static>>,
 ) -> Result<CertifiedKey, CertError> {
@@ -309,7 +309,7 @@ pub fn check_server_certificate(
 ) -> Result<CertSummary, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
     check_version(&chain)?;
-    let key = certified_key(key_pem, chain)?;
+    let key = build_certified_key(key_pem, chain)?;
     for certificate in &key.cert {
         check_validity(&CertSummary::from_der(certificate)?, now)?;
     }

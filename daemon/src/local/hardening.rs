@@ -25,7 +25,7 @@ use std::{
 const FORBIDDEN_MODE_BITS: u32 = 0o067;
 
 #[derive(Debug, thiserror::Error)]
-pub enum HardeningError {
+pub enum ProcessOrDataDirError {
     /// The kernel refused to protect this process.
     #[error("cannot {operation} for this process")]
     Process {
@@ -82,13 +82,13 @@ pub enum HardeningError {
 
 /// Sets umask 077, disables core dumps and huge pages, and hides this process's memory and
 /// environment from other processes of the same user. Call this before creating any file.
-pub fn harden_process() -> Result<(), HardeningError> {
-    let failed = |operation| move |source| HardeningError::Process { operation, source };
+pub fn harden_process() -> Result<(), ProcessOrDataDirError> {
+    let failed = |operation| move |source| ProcessOrDataDirError::Process { operation, source };
     umask(Mode::from_bits_truncate(0o077));
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(failed("set the core limit"))?;
     // Transparent huge pages would inflate 20 MB of used memory to 70 MB resident.
     rustix::thread::disable_transparent_huge_pages(true).map_err(|error| {
-        HardeningError::Process {
+        ProcessOrDataDirError::Process {
             operation: "turn huge pages off",
             source: nix::errno::Errno::from_raw(error.raw_os_error()),
         }
@@ -115,10 +115,10 @@ impl Drop for DataDirLock {
 ///
 /// The lock is close-on-exec, so the shim processes that supervise commands do not inherit it. A
 /// daemon can therefore restart while shims still wait for their commands.
-pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, HardeningError> {
+pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, ProcessOrDataDirError> {
     check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
-    let failed = |source| HardeningError::Lock { path: path.clone(), source };
+    let failed = |source| ProcessOrDataDirError::Lock { path: path.clone(), source };
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -131,7 +131,10 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, HardeningError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let path = folder.to_path_buf();
-            return Err(HardeningError::InUse { path, holder: describe_lock_holder(&mut file) });
+            return Err(ProcessOrDataDirError::InUse {
+                path,
+                holder: describe_lock_holder(&mut file),
+            });
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
@@ -175,21 +178,21 @@ pub fn is_empty_dir(folder: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), HardeningError> {
+fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), ProcessOrDataDirError> {
     let path = folder.to_path_buf();
     let found = match fs::metadata(folder) {
         Ok(found) => found,
-        Err(source) => return Err(HardeningError::Unreadable { path, source }),
+        Err(source) => return Err(ProcessOrDataDirError::Unreadable { path, source }),
     };
     if !found.is_dir() {
-        return Err(HardeningError::NoFolder { path });
+        return Err(ProcessOrDataDirError::NoFolder { path });
     }
     if found.uid() != own {
-        return Err(HardeningError::Owner { path, owner: found.uid(), own });
+        return Err(ProcessOrDataDirError::Owner { path, owner: found.uid(), own });
     }
     let mode = found.mode() & 0o7777;
     if mode & FORBIDDEN_MODE_BITS != 0 {
-        return Err(HardeningError::OpenToOthers { path, mode });
+        return Err(ProcessOrDataDirError::OpenToOthers { path, mode });
     }
     Ok(())
 }
@@ -227,7 +230,7 @@ mod tests {
         let path = folder("lock", 0o700);
         let lock = lock_data_dir(&path).unwrap();
         let second = lock_data_dir(&path).unwrap_err();
-        assert!(matches!(second, HardeningError::InUse { .. }), "{second}");
+        assert!(matches!(second, ProcessOrDataDirError::InUse { .. }), "{second}");
         assert!(second.to_string().contains(&std::process::id().to_string()), "{second}");
         drop(lock);
         drop(lock_data_dir(&path).unwrap());
@@ -251,15 +254,18 @@ mod tests {
             fs::remove_dir_all(&path).unwrap();
         }
         let path = folder("owner", 0o700);
-        assert!(matches!(check_owner_and_mode(&path, own + 1), Err(HardeningError::Owner { .. })));
+        assert!(matches!(
+            check_owner_and_mode(&path, own + 1),
+            Err(ProcessOrDataDirError::Owner { .. })
+        ));
         assert!(matches!(
             check_owner_and_mode(&path.join("no"), own),
-            Err(HardeningError::Unreadable { .. })
+            Err(ProcessOrDataDirError::Unreadable { .. })
         ));
         fs::write(path.join("file"), "").unwrap();
         assert!(matches!(
             check_owner_and_mode(&path.join("file"), own),
-            Err(HardeningError::NoFolder { .. })
+            Err(ProcessOrDataDirError::NoFolder { .. })
         ));
         fs::remove_dir_all(&path).unwrap();
     }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tiebeam_core::node_observation::{
-    AuditObservation, AuditObservationBatch, ObservationCursor, SpooledObservation,
+    AuditObservation, AuditObservationBatch, AuditSpoolCursor, SpooledAuditObservation,
 };
 use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
@@ -59,7 +59,7 @@ pub struct ObservationSpool {
 struct PendingObservations {
     file: String,
     next: u64,
-    rows: VecDeque<SpooledObservation>,
+    rows: VecDeque<SpooledAuditObservation>,
     /// Logins and denied calls that did not fit into the spool. Only their number is kept, in one
     /// record for each kind of audit event.
     counts: BTreeMap<String, AuditRecord>,
@@ -155,7 +155,7 @@ impl ObservationSpool {
     }
 
     /// Resolves when a login or a denial was added.
-    pub async fn wait_for_access_record(&self) {
+    pub async fn wait_for_audit_record(&self) {
         self.access_added.notified().await;
     }
 
@@ -181,7 +181,8 @@ impl ObservationSpool {
                 pending.push(after, fact);
             }
         }
-        let rows: Vec<SpooledObservation> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
+        let rows: Vec<SpooledAuditObservation> =
+            pending.rows.iter().take(BATCH_MAX).cloned().collect();
         (!rows.is_empty()).then(|| AuditObservationBatch {
             node,
             file: pending.file.clone(),
@@ -192,7 +193,7 @@ impl ObservationSpool {
 
     /// Removes from the spool the observations that the replicated state has already recorded,
     /// according to `cursor`.
-    pub fn drop_replicated_rows(&self, cursor: Option<&ObservationCursor>) {
+    pub fn drop_replicated_rows(&self, cursor: Option<&AuditSpoolCursor>) {
         let mut pending = self.lock_pending();
         let known = cursor.filter(|mark| mark.file == pending.file).map_or(0, |mark| mark.number);
         pending.rows.retain(|row| row.number > known);
@@ -203,7 +204,7 @@ impl ObservationSpool {
 
     /// The next batch of logins and denied calls, for a cluster whose feature level does not
     /// support numbered observation rows yet.
-    pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
+    pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
             AuditObservation::Access(fact) => Some((row.number, fact.clone())),
@@ -214,7 +215,7 @@ impl ObservationSpool {
 
     /// Removes the rows that `next_access_batch` returned, once the cluster has recorded them. The
     /// caller must pass the rows, because the cluster does not store their row numbers.
-    pub fn drop_reported_access_rows(&self, reported: &[(u64, AuditRecord)]) {
+    pub fn drop_reported_audit_records(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
         self.rewrite_file(&mut pending);
@@ -232,8 +233,9 @@ impl PendingObservations {
     fn parse(text: &str) -> Option<PendingObservations> {
         let mut lines = text.lines();
         let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
-        let rows = lines.filter_map(|line| serde_json::from_str::<SpooledObservation>(line).ok());
-        let rows: VecDeque<SpooledObservation> = rows.collect();
+        let rows =
+            lines.filter_map(|line| serde_json::from_str::<SpooledAuditObservation>(line).ok());
+        let rows: VecDeque<SpooledAuditObservation> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
         Some(PendingObservations { file: head.file, next, rows, ..PendingObservations::default() })
     }
@@ -260,7 +262,7 @@ impl PendingObservations {
         if self.rows.len() >= 2 * ROWS_MAX {
             return None;
         }
-        let row = SpooledObservation { number: self.next, after, fact };
+        let row = SpooledAuditObservation { number: self.next, after, fact };
         self.next += 1;
         let text = json_line(&row);
         self.rows.push_back(row);
@@ -383,10 +385,9 @@ mod tests {
             batch.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
             [(1, 7), (2, 7), (3, 8)]
         );
-        again.drop_replicated_rows(Some(&ObservationCursor { file: "another".into(), number: 9 }));
+        again.drop_replicated_rows(Some(&AuditSpoolCursor { file: "another".into(), number: 9 }));
         assert_eq!(numbers(&again), [1, 2, 3]);
-        again
-            .drop_replicated_rows(Some(&ObservationCursor { file: batch.file.clone(), number: 2 }));
+        again.drop_replicated_rows(Some(&AuditSpoolCursor { file: batch.file.clone(), number: 2 }));
         assert_eq!(numbers(&again), [3]);
         again.append_observations(9, vec![event("c")]).blocking_recv().unwrap();
         assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
@@ -409,8 +410,7 @@ mod tests {
         let mut rows = Vec::new();
         while let Some(batch) = observations.next_batch(11, 0) {
             let number = batch.rows.last().unwrap().number;
-            observations
-                .drop_replicated_rows(Some(&ObservationCursor { file: batch.file, number }));
+            observations.drop_replicated_rows(Some(&AuditSpoolCursor { file: batch.file, number }));
             rows.extend(batch.rows);
         }
         assert_eq!(rows.len(), ROWS_MAX + 2);
@@ -429,9 +429,9 @@ mod tests {
             .append_observations(0, vec![login_failed(1), event("a"), login_failed(2)])
             .blocking_recv()
             .unwrap();
-        let batch = observations.next_access_batch();
+        let batch = observations.next_audit_record_batch();
         assert_eq!(batch.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
-        observations.drop_reported_access_rows(&batch);
+        observations.drop_reported_audit_records(&batch);
         assert_eq!(numbers(&observations), [2]);
         observations.append_observations(0, vec![event("b")]).blocking_recv().unwrap();
         assert_eq!(

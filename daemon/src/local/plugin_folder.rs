@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use tiebeam_core::live_job::parse_job_id;
-use tiebeamd_host::run_folder::remove_run_folder;
+use tiebeamd_host::plugin_run_folder::remove_run_folder;
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::durable_file::{create_readable_dirs, sync_folder_io};
 
@@ -25,7 +25,7 @@ pub struct PluginFolder {
     files_folder: PathBuf,
 }
 
-fn names_in(folder: &Path) -> Vec<String> {
+fn list_entry_names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
@@ -40,7 +40,7 @@ impl PluginFolder {
     /// Returns `None` if no plug-in has run here.
     pub fn open_existing(files_folder: &Path) -> Option<PluginFolder> {
         let folder = PluginFolder { files_folder: files_folder.canonicalize().ok()? };
-        folder.runs_path().is_dir().then_some(folder)
+        folder.job_dirs_root().is_dir().then_some(folder)
     }
 
     pub fn path(&self) -> &Path {
@@ -51,16 +51,16 @@ impl PluginFolder {
         self.files_folder.join(PLUGINS).join(digest)
     }
 
-    pub fn runs_path(&self) -> PathBuf {
+    pub fn job_dirs_root(&self) -> PathBuf {
         self.files_folder.join(PLUGINS).join(RUNS)
     }
 
-    pub fn run_path(&self, job: &str) -> PathBuf {
-        self.runs_path().join(job)
+    pub fn job_dir_path(&self, job: &str) -> PathBuf {
+        self.job_dirs_root().join(job)
     }
 
-    pub fn has_runs(&self) -> bool {
-        !names_in(&self.runs_path()).is_empty()
+    pub fn has_job_dirs(&self) -> bool {
+        !list_entry_names(&self.job_dirs_root()).is_empty()
     }
 
     /// A version gets its name only when all its files are durable.
@@ -98,16 +98,16 @@ impl PluginFolder {
     ) -> io::Result<()> {
         let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let staging = self.unpacked_path(UNPACKING);
-        let versions = names_in(&self.files_folder.join(PLUGINS));
+        let versions = list_entry_names(&self.files_folder.join(PLUGINS));
         for digest in versions.iter().filter(|name| is_digest(name) && !is_version_used(name)) {
             // The rename comes first, so that a crash leaves no half version under its name.
             let _ = fs::remove_dir_all(&staging);
             fs::rename(self.unpacked_path(digest), &staging)?;
             fs::remove_dir_all(&staging)?;
         }
-        let runs = names_in(&self.runs_path());
+        let runs = list_entry_names(&self.job_dirs_root());
         let over = runs.iter().filter(|job| parse_job_id(job).is_some() && is_job_over(job));
-        let results = Vec::from_iter(over.map(|job| remove_run_folder(&self.run_path(job))));
+        let results = Vec::from_iter(over.map(|job| remove_run_folder(&self.job_dir_path(job))));
         results.into_iter().collect()
     }
 }

@@ -22,7 +22,7 @@ pub fn is_run_by_systemd() -> bool {
 }
 
 /// Whether systemd runs this daemon and an upgrade has replaced its executable.
-pub fn is_binary_replaced_in_systemd() -> bool {
+pub fn needs_restart_after_upgrade() -> bool {
     is_run_by_systemd()
         && std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

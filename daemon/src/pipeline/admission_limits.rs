@@ -27,11 +27,11 @@ pub fn check_admission(
     call: &AdmittedCall,
 ) -> Result<(), RpcError> {
     check_disk_space(engine, call)?;
-    check_deferred_count(state, call)?;
-    charge_read_parameter_quota(engine, state, call)
+    check_deferred_job_limit(state, call)?;
+    charge_read_job_history_quota(engine, state, call)
 }
 
-pub fn is_disk_refusal(error: &RpcError) -> bool {
+pub fn is_disk_full_error(error: &RpcError) -> bool {
     [FULL_DISK, NEARLY_FULL_DISK].contains(&error.message.as_str())
 }
 
@@ -48,7 +48,7 @@ fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError
         .hint("make room, or lower disk.free_bytes_min; reads go on"))
 }
 
-fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+fn check_deferred_job_limit(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
     let own = state.deferred.iter().filter(|job| *state.jobs[*job].record.user == *call.user);
     if call.kwargs.not_before.is_some() && own.count() >= DEFERRED_MAX {
         let text = format!("{DEFERRED_MAX} of your jobs wait for their time; cancel some");
@@ -59,7 +59,7 @@ fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcErr
 
 /// Limits the bytes that a user's read jobs add to the history. A full history drops its oldest
 /// records of any kind, so a read-only user must not be able to fill the history.
-fn charge_read_parameter_quota(
+fn charge_read_job_history_quota(
     engine: &Engine,
     state: &State,
     call: &AdmittedCall,

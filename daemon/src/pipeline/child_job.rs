@@ -125,7 +125,8 @@ async fn submit_child_job(
         params: child_job.params,
         request_id: Some(format!("{}/{}", parent.job, child_job.key)),
         reason: Some(
-            caller_reason(&parent).map_or(origin.clone(), |why| format!("{why} ({origin})")),
+            reason_without_child_suffix(&parent)
+                .map_or(origin.clone(), |why| format!("{why} ({origin})")),
         ),
         deadline_s: Some(child_job.deadline_s),
         ..JobCallOptions::default()
@@ -166,14 +167,14 @@ pub(crate) fn is_transient_error(error: &RpcError) -> bool {
 /// Returns the error to fail with if the parent job is being stopped and must start no further
 /// child jobs.
 fn parent_stop_error(engine: &Engine, sequence: u64) -> Option<JobError> {
-    JobError::if_job_stopped(
+    JobError::from_cancel_or_deadline(
         engine.applied.state().jobs.get(&sequence)?,
         engine.applied.cluster_time_us(),
     )
 }
 
 /// The reason that the user gave for the job, without the suffix that marks a child job.
-fn caller_reason(job: &JobRecord) -> Option<&str> {
+fn reason_without_child_suffix(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()
         .map_or(Some(reason), |(parent, _)| reason.strip_suffix(&format!(" (part of {parent})")))

@@ -77,7 +77,7 @@ async fn track_command(
             {
                 None
             }
-            () = engine.stop.cancelled(), if tracker.can_resume_later() => return,
+            () = engine.stop.cancelled(), if tracker.can_resume_after_restart() => return,
         };
         match result {
             Some(result) => tracker.on_result(result),
@@ -130,7 +130,7 @@ async fn perform_agent_action(
             stopped.map_or_else(|error| warned("stop", error), |()| CommandAgentActionResult::Done)
         }
         CommandAgentAction::Report(ended) => {
-            CommandAgentActionResult::Reported(report_end(engine, id, ended).await)
+            CommandAgentActionResult::Reported(report_command_result(engine, id, ended).await)
         }
         CommandAgentAction::Sleep(us) => {
             tokio::time::sleep(Duration::from_micros(us)).await;
@@ -141,7 +141,7 @@ async fn perform_agent_action(
 }
 
 /// Completes a command's end with what only this node knows, and returns whether it is in the log.
-async fn report_end(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) -> bool {
+async fn report_command_result(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) -> bool {
     let ran = ended.record.started.is_some();
     ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
     let key = ended.key.clone();
@@ -152,7 +152,7 @@ async fn report_end(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) ->
     let has_result = sealed.is_some();
     ended.sealed_result = sealed;
     if has_result || !ended.record.output.is_empty() {
-        ended.record.salt = output_salt(engine);
+        ended.record.salt = generate_output_hash_salt(engine);
     }
     let is_logged = propose_via_master(engine, Body::CommandEnded(ended)).await;
     if is_logged && has_result {
@@ -164,7 +164,7 @@ async fn report_end(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) ->
 /// Generates a random salt for the hash of a command's output, so that an erased output cannot be
 /// guessed from its hash. Returns `None` below feature level `RECORDED`, where the cluster would
 /// drop the salt.
-fn output_salt(engine: &Engine) -> Option<String> {
+fn generate_output_hash_salt(engine: &Engine) -> Option<String> {
     let is_supported = engine.applied.state().feature_level >= feature_level::RECORDED;
     let random = is_supported.then(random_bytes::<16>)?.ok()?;
     Some(tiebeam_proto::canonical::hex(&random))
@@ -222,7 +222,9 @@ async fn start_command(
     let mut start = build_command_start(engine, tracker.job_id(), command, request).await;
     let prepared = match (plugin, template) {
         (Some(plugin), _) => plugin_command::prepare(engine, *plugin, &mut start).await,
-        (_, Some(template)) => super::template_command::prepare(engine, &template, &mut start),
+        (_, Some(template)) => {
+            super::template_rollout_command::prepare(engine, &template, &mut start)
+        }
         (None, None) => Ok(()),
     };
     match prepared {
@@ -316,7 +318,7 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
 /// job's journals must then stay, because an empty journal counts as proof that the command never
 /// ran.
 fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
-    if !has_final_outcome(&engine.applied.state(), job) {
+    if !is_job_fully_archived(&engine.applied.state(), job) {
         return None;
     }
     let Some(archived) = engine.history.job_record(job).ok()? else {
@@ -331,7 +333,7 @@ fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
 
 /// Whether a job has ended in this node's State, and none of its commands has an indeterminate
 /// outcome.
-fn has_final_outcome(state: &State, job: &str) -> bool {
+fn is_job_fully_archived(state: &State, job: &str) -> bool {
     parse_job_id(job).is_some() && replicate::is_job_archived(state, job)
 }
 
@@ -345,9 +347,9 @@ mod tests {
         let mut state = fixture::single_node_state();
         let call = fixture::config_set_submission(&state);
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        assert!(!has_final_outcome(&state, "11.1"), "it is live");
-        assert!(!has_final_outcome(&state, "11.2"), "it is to come");
+        assert!(!is_job_fully_archived(&state, "11.1"), "it is live");
+        assert!(!is_job_fully_archived(&state, "11.2"), "it is to come");
         state.jobs.remove(&1);
-        assert!(has_final_outcome(&state, "11.1"));
+        assert!(is_job_fully_archived(&state, "11.1"));
     }
 }

@@ -4,7 +4,7 @@
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
 use crate::local::self_restart;
-use tiebeam_jobs::environment_traits::DaemonInstance;
+use tiebeam_jobs::environment_traits::DaemonProcessInfo;
 
 /// Returns a description of the daemon that runs on `node`, or `None` if the node does not respond.
 /// If that daemon's run id equals `ending`, the daemon is also restarted.
@@ -12,23 +12,27 @@ pub async fn query_or_restart_daemon(
     engine: &Engine,
     node: u32,
     ending: String,
-) -> Option<DaemonInstance> {
+) -> Option<DaemonProcessInfo> {
     if node == engine.identity.node_id {
-        return Some(describe_and_restart_if_named(engine, &ending));
+        return Some(query_or_restart_local_daemon(engine, &ending));
     }
     let member = engine.applied.state().members.get(&node)?.raft_id;
     let answer = engine
         .cluster
-        .request_peer(member, peer_rpc::post_request("/life".to_owned(), ending), RESPONSE_TIMEOUT)
+        .request_peer(
+            member,
+            peer_rpc::build_post_request("/life".to_owned(), ending),
+            RESPONSE_TIMEOUT,
+        )
         .await;
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
 /// Describes this daemon instance, and starts a restart if this daemon's run id equals the argument
 /// `ending`.
-pub fn describe_and_restart_if_named(engine: &Engine, ending: &str) -> DaemonInstance {
+pub fn query_or_restart_local_daemon(engine: &Engine, ending: &str) -> DaemonProcessInfo {
     self_restart::request_restart(ending);
-    DaemonInstance {
+    DaemonProcessInfo {
         run: self_restart::run_id().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_supervised: self_restart::is_run_by_systemd(),

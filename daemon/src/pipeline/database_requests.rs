@@ -11,7 +11,7 @@ use tiebeam_core::raft_proposal::Body;
 use tiebeam_databases::backup_requests::{BackupStore, BackupStoreOperation, RestoreOptions};
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::DatabaseHealth;
-use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::DatabaseAccess;
 use tiebeamd_host::CommandSpec;
@@ -27,7 +27,7 @@ impl DatabaseAccess for JobWorld {
         Box::pin(async move { database_health(&engine, &name).await })
     }
 
-    fn query_node(
+    fn query_volume_on_node(
         &self,
         node: u32,
         request: VolumeNodeRequest,
@@ -36,9 +36,12 @@ impl DatabaseAccess for JobWorld {
         Box::pin(async move { query_node(&engine, node, request).await })
     }
 
-    fn propose_step(&self, step: DatabaseStepProposal) -> BoxFuture<'static, Result<(), JobError>> {
+    fn propose_failover_step(
+        &self,
+        step: DatabaseStepProposal,
+    ) -> BoxFuture<'static, Result<(), JobError>> {
         let engine = self.engine.clone();
-        let live = self.require_live_non_dry_run_job();
+        let live = self.require_side_effects_allowed();
         Box::pin(async move {
             live?;
             propose_step(&engine, step).await
@@ -47,7 +50,7 @@ impl DatabaseAccess for JobWorld {
 
     fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>> {
         let engine = self.engine.clone();
-        let live = self.require_live_non_dry_run_job();
+        let live = self.require_side_effects_allowed();
         Box::pin(async move {
             live?;
             super::child_job::cancel_job(&engine, job, user).await;
@@ -88,11 +91,12 @@ async fn query_node(
     request: VolumeNodeRequest,
 ) -> Result<Value, String> {
     if node == engine.identity.node_id {
-        return answer_query(engine, request).await;
+        return run_local_volume_query(engine, request).await;
     }
     let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
     let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
-    let request = peer_rpc::post_request("/volume-query".to_owned(), json!(request).to_string());
+    let request =
+        peer_rpc::build_post_request("/volume-query".to_owned(), json!(request).to_string());
     let response = engine.cluster.request_peer(member, request, timeout).await;
     let response = response.map_err(|error| tiebeam_proto::report::chain(&error))?;
     serde_json::from_slice(&response).map_err(|error| error.to_string())?
@@ -102,7 +106,10 @@ async fn query_node(
 ///
 /// # Errors
 /// The request failed, or it would change something, which only a logged command may do.
-pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result<Value, String> {
+pub async fn run_local_volume_query(
+    engine: &Engine,
+    request: VolumeNodeRequest,
+) -> Result<Value, String> {
     if !request.operation.is_query() {
         return Err("this request must be a command".to_owned());
     }
@@ -115,25 +122,30 @@ pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result
         ));
     }
     let timeout_s = request.operation.timeout_s();
-    let store = named_store(engine, &request);
-    let input = request_input(engine, request, store);
+    let store = backup_store_for_request(engine, &request);
+    let input = encode_request_stdin(engine, request, store);
     let program = engine.host.daemon_binary_path();
-    let output = postgres_process::run_request(program, &input, timeout_s).await?;
+    let output = postgres_process::run_volume_request(program, &input, timeout_s).await?;
     serde_json::from_slice(&output).map_err(|error| error.to_string())
 }
 
-fn named_store(engine: &Engine, request: &VolumeNodeRequest) -> Option<BackupStore> {
+fn backup_store_for_request(engine: &Engine, request: &VolumeNodeRequest) -> Option<BackupStore> {
     let VolumeOperation::Store { remote_volume, .. } = &request.operation else { return None };
-    postgres_process::open_backup_store(engine, &engine.applied.state(), remote_volume)
+    postgres_process::backup_store_with_keys(engine, &engine.applied.state(), remote_volume)
 }
 
-fn request_input(
+fn encode_request_stdin(
     engine: &Engine,
     request: VolumeNodeRequest,
     store: Option<BackupStore>,
 ) -> Zeroizing<Vec<u8>> {
     let settings = engine.settings.load();
-    postgres_process::request_input(&settings.databases, settings.listen.ip(), request, store)
+    postgres_process::encode_volume_request(
+        &settings.databases,
+        settings.listen.ip(),
+        request,
+        store,
+    )
 }
 
 /// Makes a command run `tiebeamd postgres` with this request.
@@ -149,19 +161,20 @@ pub fn prepare_volume_command(
             ..
         } => {
             let state = engine.applied.state();
-            let stored = || postgres_process::open_passwords(engine, &state, &options.database);
+            let stored =
+                || postgres_process::decrypt_database_passwords(engine, &state, &options.database);
             options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
             options.admin_password.clone()
         }
         VolumeOperation::SetAdminPassword(change) => Some(change.password.clone()),
         _ => None,
     };
-    let store = named_store(engine, &request);
+    let store = backup_store_for_request(engine, &request);
     let secret_key = store.as_ref().and_then(|store| store.keys.clone()).map(|(_, secret)| secret);
     spec.secrets = password.into_iter().chain(secret_key).map(Zeroizing::new).collect();
     let program = engine.host.daemon_binary_path().to_string_lossy();
     let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
     spec.argv = argv.map(String::from).into();
     spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
-    spec.stdin = request_input(engine, request, store);
+    spec.stdin = encode_request_stdin(engine, request, store);
 }

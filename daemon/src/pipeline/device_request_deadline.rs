@@ -6,7 +6,7 @@ use std::time::Duration;
 use tiebeam_executor::command_agent::CommandId;
 use tiebeam_executor::device_request_expiry::remaining_send_time_us;
 use tiebeamd_host::CommandSpec;
-use tiebeamd_probe::action_deadline::{DEADLINE_VAR, uptime};
+use tiebeamd_probe::action_deadline::{DEADLINE_VAR, time_since_boot};
 
 /// Timeout for the master's response. A hung master has been replaced by then.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,9 +43,9 @@ pub async fn apply_master_deadline(
     name: &CommandId,
     spec: &mut CommandSpec,
 ) -> Result<(), &'static str> {
-    let latest = uptime() + Duration::from_micros(spec.timeout_us.unwrap_or(0));
-    while uptime() < latest && !engine.stop.is_cancelled() {
-        let queried_at = uptime();
+    let latest = time_since_boot() + Duration::from_micros(spec.timeout_us.unwrap_or(0));
+    while time_since_boot() < latest && !engine.stop.is_cancelled() {
+        let queried_at = time_since_boot();
         match fetch_remaining_send_time(engine, name).await {
             Some(0) => return Err("its time was over, or its job was to stop"),
             Some(left_us) => {

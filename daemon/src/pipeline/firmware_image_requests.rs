@@ -35,7 +35,8 @@ pub async fn send_image_request(
         image_request,
         FirmwareImageStoreRequest::Load(_) | FirmwareImageStoreRequest::Keep(_)
     );
-    let request = peer_rpc::post_request("/errand".to_owned(), json!(image_request).to_string());
+    let request =
+        peer_rpc::build_post_request("/errand".to_owned(), json!(image_request).to_string());
     let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };
     let goes_offline = async {
         while engine.sleep_unless_stopped(Duration::from_secs(1)).await
@@ -64,10 +65,10 @@ pub async fn handle_image_request(
             import_images(engine, *import).await.map(|loaded| json!(loaded))
         }
         FirmwareImageStoreRequest::Keep(file) => {
-            images::ensure_local_copy(engine, &file).await.and(Ok(json!(serves)))
+            images::fetch_image_if_missing(engine, &file).await.and(Ok(json!(serves)))
         }
         FirmwareImageStoreRequest::Locate(bmc) => {
-            address_for_bmc(engine, &bmc).await.map(|address| json!(address))
+            image_server_address_for_bmc(engine, &bmc).await.map(|address| json!(address))
         }
         FirmwareImageStoreRequest::Count(attempt) => {
             query_or_close_transfer(engine, attempt, false).await.map(|state| json!(state))
@@ -81,7 +82,7 @@ pub async fn handle_image_request(
 
 /// The name of the marker files that track one attempt of a BMC to download a firmware image. The
 /// name includes the cluster's incarnation, because a restored cluster may reuse job ids.
-pub fn transfer_mark_name(
+pub fn transfer_marker_file_name(
     engine: &Engine,
     ImageTransferId { job, nth }: ImageTransferId,
 ) -> String {
@@ -93,7 +94,7 @@ async fn query_or_close_transfer(
     attempt: ImageTransferId,
     closes: bool,
 ) -> io::Result<ImageDownloadCompleteness> {
-    let name = transfer_mark_name(engine, attempt);
+    let name = transfer_marker_file_name(engine, attempt);
     with_file_store(engine, move |file_store| {
         if closes {
             file_store.write_transfer_mark(&name, ImageTransferMarkerKind::Closed)?;
@@ -114,7 +115,10 @@ async fn query_or_close_transfer(
 
 /// The IP address and port at which a BMC reaches this node's image listener. BMCs often have no
 /// DNS, and see a different address than clients do.
-async fn address_for_bmc(engine: &Engine, bmc: &ValidatedNetworkAddress) -> io::Result<SocketAddr> {
+async fn image_server_address_for_bmc(
+    engine: &Engine,
+    bmc: &ValidatedNetworkAddress,
+) -> io::Result<SocketAddr> {
     let settings = engine.settings.load().images.clone();
     let own = settings
         .advertise

@@ -3,14 +3,14 @@
 
 use super::child_job;
 use super::leadership_transfer::transfer_leadership;
-use super::node_command::{self, log_internal_error};
+use super::node_command_dispatch::{self, log_internal_error};
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::health;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::{history_scan, record_lookup};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
-use crate::state::job_progress::ProgressUpdate;
+use crate::state::job_progress::JobProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -29,11 +29,12 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::{
-    ChildJobRequest, CommandRequest, DaemonInstance, SupportArchiveRequest, World,
-    WrittenSupportArchive,
+    BucketFileAccess, ClusterAccess, DatabaseAccess, HistoryAccess, JobClock,
+    ProbeAndImageStoreAccess, SecretsAccess,
 };
 use tiebeam_jobs::environment_traits::{
-    Clock, ClusterAccess, DatabaseAccess, DeviceAccess, FileAccess, HistoryAccess, SecretsAccess,
+    ChildJobRequest, CommandRequest, DaemonProcessInfo, SupportArchiveRequest, World,
+    WrittenSupportArchive,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
@@ -66,13 +67,13 @@ pub struct JobNonceAndLiveJob {
     /// The seed for the salts of the hash commitments that replace secrets in the job's record.
     pub nonce: String,
     /// Present for a job that is in State and may run commands.
-    pub live: Option<LiveJobHandle>,
+    pub live: Option<RunningJobHandle>,
 }
 
 /// A job that is stored in the replicated State while it runs, and so may run commands and child
 /// jobs.
 #[derive(Clone, Debug)]
-pub struct LiveJobHandle {
+pub struct RunningJobHandle {
     pub sequence: u64,
     pub id: String,
     /// Becomes true when the scheduler stops waiting for the job's commands.
@@ -93,7 +94,7 @@ impl JobWorld {
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
     /// that a dry run has no side effects, whatever its job function requests.
-    pub(super) fn require_live_non_dry_run_job(&self) -> Result<LiveJobHandle, JobError> {
+    pub(super) fn require_side_effects_allowed(&self) -> Result<RunningJobHandle, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
         }
@@ -112,7 +113,7 @@ impl JobWorld {
         let engine = self.engine.clone();
         let live = self.facts.live.clone();
         Box::pin(async move {
-            let Some(LiveJobHandle { sequence, .. }) = live else { return Some(wait.await) };
+            let Some(RunningJobHandle { sequence, .. }) = live else { return Some(wait.await) };
             tokio::select! {
                 done = wait => Some(done),
                 () = wait_for_job_stop(&engine, sequence) => {
@@ -128,7 +129,7 @@ impl JobWorld {
 }
 
 impl World for JobWorld {
-    fn clock(&self) -> &dyn Clock {
+    fn clock(&self) -> &dyn JobClock {
         self
     }
 
@@ -144,11 +145,11 @@ impl World for JobWorld {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccess {
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess {
         self
     }
 
-    fn files(&self) -> &dyn FileAccess {
+    fn files(&self) -> &dyn BucketFileAccess {
         self
     }
 
@@ -165,13 +166,18 @@ impl World for JobWorld {
         let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
         let is_diff = request.template.as_ref().is_some_and(|it| it.step == RolloutStep::Diff);
         let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
-        let live = live.map_or_else(|| self.require_live_non_dry_run_job(), Ok);
-        Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
+        let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
+        Box::pin(
+            async move { node_command_dispatch::run_node_command(&engine, live?, request).await },
+        )
     }
 
-    fn program_result(&self, key: &str) -> BoxFuture<'static, Result<ProgramResult, JobError>> {
+    fn command_program_result(
+        &self,
+        key: &str,
+    ) -> BoxFuture<'static, Result<ProgramResult, JobError>> {
         let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
-        Box::pin(node_command::open_program_result(self.engine.clone(), sealed))
+        Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
     }
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
@@ -180,14 +186,14 @@ impl World for JobWorld {
 
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>> {
         let engine = self.engine.clone();
-        let live = self.require_live_non_dry_run_job();
+        let live = self.require_side_effects_allowed();
         Box::pin(async move {
             let job = live?.sequence;
             propose_job_entry(&engine, job, Body::Acquire(MidJobLockProposal { job, lock })).await
         })
     }
 
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let live = self.facts.live.as_ref()?;
         find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
     }
@@ -214,7 +220,7 @@ impl World for JobWorld {
         child: ChildJobRequest,
     ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
         let engine = self.engine.clone();
-        let live = self.require_live_non_dry_run_job();
+        let live = self.require_side_effects_allowed();
         Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
     }
 
@@ -223,11 +229,11 @@ impl World for JobWorld {
     }
 
     fn report_progress(&self, percent: u8, text: &str) {
-        let Some(LiveJobHandle { id, .. }) = &self.facts.live else { return };
+        let Some(RunningJobHandle { id, .. }) = &self.facts.live else { return };
         let state = self.engine.applied.state();
         let Some(job) = state.live_job(id) else { return };
         let (job, user) = (id.clone(), job.record.user.to_string());
-        self.engine.metrics.progress.record_update(ProgressUpdate {
+        self.engine.metrics.progress.record_update(JobProgressUpdate {
             job,
             user,
             percent,
@@ -236,7 +242,7 @@ impl World for JobWorld {
     }
 }
 
-impl Clock for JobWorld {
+impl JobClock for JobWorld {
     fn now(&self) -> Time {
         self.engine.proposer.wall_now()
     }
@@ -249,7 +255,7 @@ impl Clock for JobWorld {
         self.engine.cluster.clocks.own_clock_error_us(&self.engine.applied.state())
     }
 
-    fn expiry_clock(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
         self.engine.now_for_expiry()
     }
 
@@ -271,7 +277,7 @@ impl Clock for JobWorld {
 }
 
 impl HistoryAccess for JobWorld {
-    fn first_job_of(&self, user: &str) -> u64 {
+    fn account_first_job_sequence(&self, user: &str) -> u64 {
         self.engine.first_job_sequence_of_account(user)
     }
 
@@ -300,7 +306,7 @@ impl HistoryAccess for JobWorld {
         Ok(found.map(|(record, _)| Seen::read(&canonical::of_sorted(&*record))))
     }
 
-    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
         history_scan::find_previous_success(&self.engine, job)
             .map_err(|error| log_internal_error("read the history", &error))
     }
@@ -373,7 +379,7 @@ impl ClusterAccess for JobWorld {
         self.engine.cluster.node_liveness(node)
     }
 
-    fn seen_since(&self, node: u32, since_us: u64) -> bool {
+    fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool {
         let elapsed = Duration::from_micros(self.cluster_time_us().saturating_sub(since_us));
         let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
         let ago = raft_id.and_then(|raft_id| self.engine.cluster.since_last_contact(raft_id));
@@ -388,7 +394,12 @@ impl ClusterAccess for JobWorld {
         health::health_report(&self.engine)
     }
 
-    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool> {
+    fn wait_for_config_published(
+        &self,
+        node: u32,
+        revision: u64,
+        timeout_s: u64,
+    ) -> BoxFuture<'static, bool> {
         let engine = self.engine.clone();
         let wait = async move {
             let limit = std::time::Duration::from_secs(timeout_s);
@@ -416,7 +427,7 @@ impl ClusterAccess for JobWorld {
         &self,
         node: u32,
         ending: String,
-    ) -> BoxFuture<'static, Option<DaemonInstance>> {
+    ) -> BoxFuture<'static, Option<DaemonProcessInfo>> {
         let engine = self.engine.clone();
         Box::pin(async move {
             super::daemon_restart_request::query_or_restart_daemon(&engine, node, ending).await
@@ -425,7 +436,7 @@ impl ClusterAccess for JobWorld {
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
         let engine = self.engine.clone();
-        let job = self.require_live_non_dry_run_job().map(|live| live.id).unwrap_or_default();
+        let job = self.require_side_effects_allowed().map(|live| live.id).unwrap_or_default();
         Box::pin(async move {
             crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
                 .await
@@ -450,7 +461,7 @@ impl ClusterAccess for JobWorld {
         Box::pin(async move { transfer_leadership(&engine, &to).await })
     }
 
-    fn collect_debug(
+    fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
@@ -463,7 +474,7 @@ impl ClusterAccess for JobWorld {
     }
 }
 
-impl DeviceAccess for JobWorld {
+impl ProbeAndImageStoreAccess for JobWorld {
     fn send_probe_request(
         &self,
         node: u32,
@@ -486,7 +497,7 @@ impl DeviceAccess for JobWorld {
         Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
     }
 
-    fn image_request(
+    fn call_image_store(
         &self,
         node: u32,
         request: FirmwareImageStoreRequest,

@@ -48,7 +48,7 @@ pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     let state = engine.applied.state();
     let Some(job) = state.live_job(id).filter(|job| !job.has_ended()) else { return Map::new() };
     let open: Vec<(String, u32)> =
-        job.open_commands().map(|command| (command.key.clone(), command.node)).collect();
+        job.unfinished_commands().map(|command| (command.key.clone(), command.node)).collect();
     let bytes_max = COMMAND_BYTES_MAX.min(ANSWER_BYTES_MAX / open.len().max(1));
     let mut requests = Vec::new();
     for (key, node) in open {
@@ -146,7 +146,7 @@ async fn request_remote_tail(
     limit: Duration,
 ) -> Result<CommandOutputTail, PeerRpcError> {
     let body = serde_json::to_vec(wanted).unwrap_or_default();
-    let request = peer_rpc::post_request("/output".to_owned(), body);
+    let request = peer_rpc::build_post_request("/output".to_owned(), body);
     let response = cluster.request_peer(member, request, limit).await?;
     serde_json::from_slice(&response).map_err(|_| PeerRpcError::Status {
         status: 200,

@@ -3,7 +3,7 @@
 use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
-use crate::engine::config_secrets::{collect_secret_texts, open_all_secrets};
+use crate::engine::config_secrets::{collect_strings_to_redact, decrypt_secrets_in_place};
 use crate::local::plugin_folder::PluginFolder;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
@@ -57,7 +57,10 @@ pub fn plugin_user(engine: &Engine, plugin: &str) -> Result<String, String> {
 }
 
 /// Resolves the folders in `writes`. None may lie in or above one of `protected`.
-fn writable_folders(writes: &[String], protected: [&Path; 2]) -> Result<Vec<PathBuf>, String> {
+fn resolve_writable_folders(
+    writes: &[String],
+    protected: [&Path; 2],
+) -> Result<Vec<PathBuf>, String> {
     let resolve = |folder: &String| {
         let real = Path::new(folder).canonicalize();
         let real = real.map_err(|error| format!("`writes` has {folder}: {error}"))?;
@@ -70,7 +73,7 @@ fn writable_folders(writes: &[String], protected: [&Path; 2]) -> Result<Vec<Path
 }
 
 /// Sets the standard input, with the configuration on which the job was scheduled.
-fn set_input(
+fn build_plugin_stdin(
     engine: &Engine,
     job: &str,
     command: &PluginCommand,
@@ -79,10 +82,10 @@ fn set_input(
     let state = engine.applied.state();
     let own = state.base_config_of(state.live_job(job)?).get_by_segments(&["app", &command.plugin]);
     let mut config = own.map_or_else(|| json!({}), |own| own.to_sealed_value());
-    open_all_secrets(engine, &mut config, &mut spec.secrets)?;
+    decrypt_secrets_in_place(engine, &mut config, &mut spec.secrets)?;
     let mut input = Value::Object(command.input.clone());
     for name in &command.secret_params {
-        collect_secret_texts(&input["params"][name], &mut spec.secrets);
+        collect_strings_to_redact(&input["params"][name], &mut spec.secrets);
     }
     let node = engine.identity.node_id;
     input["node"] = json!({"id": node, "name": state.node_name(node)});
@@ -105,19 +108,19 @@ pub(super) async fn prepare(
     let files_folder = engine.settings.load().files.folder.clone().unwrap_or_default();
     let folder = PluginFolder::open(&files_folder).map_err(|why| failed("files.folder", &why))?;
     let data = engine.data.canonicalize().map_err(|why| failed("the data directory", &why))?;
-    let writes = writable_folders(&command.writes, [&data, folder.path()]);
+    let writes = resolve_writable_folders(&command.writes, [&data, folder.path()]);
     let writes = writes.map_err(CommandPrepareError::Refused)?;
     let digest = command.archive.sha256.to_string();
     let unpacked = folder.unpacked_path(&digest);
     if !unpacked.is_dir() {
-        let stored = fetch::ensure_stored(engine, command.archive, FILE_ROUTE, None).await;
+        let stored = fetch::fetch_file_if_missing(engine, command.archive, FILE_ROUTE, None).await;
         stored.map_err(|why| failed("the plug-in's archive", &why))?;
         let folder = folder.clone();
         let unpack =
             with_file_store(engine, move |store| folder.unpack(store.open(&digest)?, &digest));
         unpack.await.map_err(|why| failed("the plug-in cannot be unpacked", &why))?;
     }
-    set_input(engine, &start.job, &command, spec).ok_or_else(|| {
+    build_plugin_stdin(engine, &start.job, &command, spec).ok_or_else(|| {
         failed("the plug-in's configuration", &"this node cannot open its secrets")
     })?;
     if let Some(program) = spec.argv.first_mut() {
@@ -125,8 +128,8 @@ pub(super) async fn prepare(
     }
     spec.cwd = Some(unpacked);
     spec.sandbox = Some(Sandbox {
-        run_folder: folder.run_path(&start.job),
-        hidden: vec![data, folder.runs_path()],
+        run_folder: folder.job_dir_path(&start.job),
+        hidden: vec![data, folder.job_dirs_root()],
         writes,
         may_merge: command.may_merge,
         memory_mib: command.memory_mib,

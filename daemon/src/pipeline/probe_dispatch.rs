@@ -11,7 +11,7 @@ use tiebeam_devices::action_request::{
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
     DeviceCredentials, DevicePollProbeMessage, DevicePollRequest, DevicePollResult,
-    SiteProgramGrant,
+    SiteProgramExecPermission,
 };
 use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 use tiebeam_proto::report;
@@ -36,7 +36,7 @@ pub async fn probe_from_node(
     };
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
     let member = member.ok_or_else(|| failed("it is not in the cluster".to_owned()))?;
-    let request = peer_rpc::post_request(
+    let request = peer_rpc::build_post_request(
         "/survey".to_owned(),
         serde_json::to_vec(&survey).unwrap_or_default(),
     );
@@ -72,9 +72,14 @@ pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCred
     }
 }
 
-fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<SiteProgramGrant, String> {
+fn authorize_program(
+    engine: &Engine,
+    program: &SiteProgram,
+) -> Result<SiteProgramExecPermission, String> {
     let granted = match program.on {
-        SiteProgramRunsOn::Member => engine.host.policy().authorize_check_program(&program.argv),
+        SiteProgramRunsOn::Member => {
+            engine.host.policy().authorize_health_check_program(&program.argv)
+        }
         SiteProgramRunsOn::Device => {
             engine.host.policy().check_enabled().and(Ok(Default::default()))
         }
@@ -82,7 +87,7 @@ fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<SiteProgr
     let node = engine.identity.node_id;
     let (program, account) =
         granted.map_err(|error| format!("node {node}: {}", error.format_with_sources()))?;
-    Ok(SiteProgramGrant { program, account })
+    Ok(SiteProgramExecPermission { program, account })
 }
 
 /// Fills in `spec` so that the command performs a device action. The command runs the daemon's

@@ -37,7 +37,7 @@ pub async fn memoize_job_value(
 pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
     let answer = engine.proposer.propose(body).await;
     let leadership = engine.role.borrow().leadership();
-    match node_command_steps::handle_intent_outcome(
+    match node_command_steps::decide_after_intent_proposal(
         &engine.applied.state(),
         job,
         to_proposal_outcome(&answer),

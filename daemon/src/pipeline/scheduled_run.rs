@@ -8,13 +8,13 @@ use std::sync::Arc;
 use tiebeam_core::Body;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::schedules::ScheduledRun;
-use tiebeam_executor::scheduled_runs::refused_run_submission;
-use tiebeam_jobs::schedules::due_runs::DueRun;
+use tiebeam_executor::refused_scheduled_run::refused_run_submission;
+use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Submits the run, or records why it cannot start. If neither reaches the log, the schedule stays
 /// due, and the next poll tries again.
-pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
+pub async fn submit_run(engine: &Arc<Engine>, run: DueScheduledRun) {
     let opened = run.sealed_secrets.as_deref().map(|sealed| engine.keys.cluster.open(sealed));
     // A new master may still have to fetch the cluster key.
     let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
@@ -25,8 +25,8 @@ pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
     }
     let secrets = opened.and_then(|plain| serde_json::from_slice(plain.ok()?.expose()).ok());
     let refusal = match run.call_options(secrets) {
-        Ok(kwargs) => match submit::start_scheduled(engine, &run, kwargs).await {
-            Err(error) if is_permanent(&error) => error.with_hint(),
+        Ok(kwargs) => match submit::start_scheduled_run(engine, &run, kwargs).await {
+            Err(error) if is_permanent_error(&error) => error.with_hint(),
             _ => return,
         },
         Err(why) => why,
@@ -44,6 +44,6 @@ pub async fn submit_run(engine: &Arc<Engine>, run: DueRun) {
     let _ = engine.proposer.propose(Body::Submit(Box::new(submission))).await;
 }
 
-fn is_permanent(error: &RpcError) -> bool {
+fn is_permanent_error(error: &RpcError) -> bool {
     !is_transient_error(error) && error.code != ErrorCode::Internal
 }

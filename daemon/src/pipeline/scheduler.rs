@@ -1,10 +1,10 @@
 //! Drives [`tiebeam_executor::scheduler`] with the node's clocks, tasks and log. It decides
 //! nothing itself.
 
-use super::job_function;
+use super::job_function_runner;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeys;
-use crate::pipeline::job_environment::{JobNonceAndLiveJob, LiveJobHandle};
+use crate::pipeline::job_environment::{JobNonceAndLiveJob, RunningJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
@@ -19,7 +19,7 @@ use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, STOP_GRACE_US,
 };
 use tiebeam_executor::scheduler::{
-    NextWakeup, Scheduler, SchedulerAction, SchedulerOutput, SchedulerView,
+    NextSchedulerWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
 };
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
@@ -52,8 +52,8 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
             }
         }
         match round.wakeup {
-            NextWakeup::After(us) => tokio::time::sleep(Duration::from_micros(us)).await,
-            NextWakeup::OnNotify(us) => tokio::select! {
+            NextSchedulerWakeup::After(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+            NextSchedulerWakeup::OnNotify(us) => tokio::select! {
                 // A leader becomes the master once it has applied the first entry of its term.
                 _ = due.changed(), if role.borrow().leads => {}
                 _ = role.changed() => {}
@@ -68,9 +68,14 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutp
     let state = engine.applied.state();
     let leadership = engine.role.borrow().leadership();
     let MonotonicAndClusterTime { now_us, clock_us } = read_clocks(engine);
-    let input =
-        SchedulerView { own: engine.identity.node_id, leadership, state: &state, now_us, clock_us };
-    lock(scheduler).next_actions(input, &engine.cluster.member_progress_view(leadership.term))
+    let input = SchedulerInput {
+        own: engine.identity.node_id,
+        leadership,
+        state: &state,
+        now_us,
+        clock_us,
+    };
+    lock(scheduler).next_actions(input, &engine.cluster.member_progress_source(leadership.term))
 }
 
 /// Proposes a scheduler action. The proposal's result is ignored, because the scheduler sees the
@@ -135,7 +140,7 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
         |why: &str| JobPlan::unsuccessful(view.revision, Outcome::Indeterminate, why);
     let latest = engine.applied.state();
     let live = latest.jobs.get(&job.sequence).unwrap_or(&job);
-    let found = match tiebeam_jobs::find_live_job(&latest, live) {
+    let found = match tiebeam_jobs::definition_for_scheduled_job(&latest, live) {
         Ok(found) => found,
         Err(gone) => return JobPlan::unsuccessful(view.revision, gone.outcome(), gone.to_string()),
     };
@@ -143,7 +148,7 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
     let (give_up, given_up) = watch::channel(false);
     let facts = JobNonceAndLiveJob {
         nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),
-        live: Some(LiveJobHandle {
+        live: Some(RunningJobHandle {
             sequence: job.sequence,
             id: job.record.job.to_string(),
             given_up,
@@ -155,8 +160,16 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
         let Some(params) = decrypt_params(&engine.keys.cluster, &job).await else {
             return indeterminate("the job's parameters cannot be opened with this node's keys");
         };
-        job_function::run_job_function(engine, found, user, &params, view.clone(), facts, dry_run)
-            .await
+        job_function_runner::run_job_function(
+            engine,
+            found,
+            user,
+            &params,
+            view.clone(),
+            facts,
+            dry_run,
+        )
+        .await
     };
     tokio::pin!(function);
     let mut due = engine.applied.watch_running_jobs();
@@ -190,7 +203,7 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
 }
 
 fn fresh_nonce(engine: &Engine) -> String {
-    engine.keys.cluster.fresh_nonce().unwrap_or_default()
+    engine.keys.cluster.generate_nonce().unwrap_or_default()
 }
 
 async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
@@ -220,7 +233,7 @@ async fn propose_finish(
             None => engine.proposer.propose(body).await,
         };
         if matches!(answer, Err(ProposeError::TooLong)) {
-            plan = job_function_driver::replace_oversized_plan(plan);
+            plan = job_function_driver::replace_oversized_job_result(plan);
             continue;
         }
         let leadership = engine.role.borrow().leadership();
@@ -248,7 +261,7 @@ mod tests {
     async fn a_new_master_waits_for_the_key_of_a_jobs_parameters() {
         let data = ScratchFolder::new();
         let keys = NodeKeys::create(data.path()).unwrap();
-        let newer = keys.cluster.rotated().unwrap();
+        let newer = keys.cluster.with_new_key().unwrap();
         let mut state = fixture::single_node_state();
         let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
         let call = JobSubmission { inputs, ..fixture::config_set_submission(&state) };

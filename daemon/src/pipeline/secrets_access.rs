@@ -1,7 +1,7 @@
 //! Gives jobs hashes, encrypted and derived secrets, and certificates, but never a key.
 
 use super::job_environment::JobWorld;
-use super::node_command::log_internal_error;
+use super::node_command_dispatch::log_internal_error;
 use crate::background::certificates::served_certificate;
 use crate::local::secret_wrapper::Secret;
 use futures_util::future::BoxFuture;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use tiebeam_core::ConfigPath;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::{
-    CertificateInput, CheckedCertificate, DerivedSecret, SealedSecret, SecretsAccess,
+    CertificateCheckRequest, CheckedCertificate, DerivedSecretHashAndNonce, SealedSecret,
+    SecretsAccess,
 };
 use tiebeam_proto::canonical;
 
@@ -39,21 +40,21 @@ impl SecretsAccess for JobWorld {
         Ok(SealedSecret { text, digest })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
         let keys = &self.engine.keys.cluster;
         let nonce = self.facts.nonce.clone();
         let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
         let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
-        DerivedSecret { hash: hash.unwrap_or_default(), nonce }
+        DerivedSecretHashAndNonce { hash: hash.unwrap_or_default(), nonce }
     }
 
-    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
         let keys = &self.engine.keys.cluster;
         let secret = keys.derive_one_time_secret(purpose, subject, &self.facts.nonce);
         Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
     }
 
-    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
+    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
         // A removed node still has the older cluster keys, so a secret that is encrypted with an
@@ -62,7 +63,10 @@ impl SecretsAccess for JobWorld {
             && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(
+        &self,
+        offer: &CertificateCheckRequest,
+    ) -> Result<CheckedCertificate, JobError> {
         served_certificate::validate_certificate(&self.engine, offer)
     }
 

@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::call_admission`] makes these decisions. After the checks, the work runs in
 //! its own task, so a client that disconnects does not interrupt it.
 
-use super::{admission_limits, job_function, plan_call};
+use super::{admission_limits, job_function_runner, saved_plan_lookup};
 use crate::engine::Engine;
 use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use crate::state::proposer::ProposeError;
@@ -19,18 +19,18 @@ use tiebeam_core::raft_proposal::{Body, JobSubmission};
 pub use tiebeam_executor::call_admission::StartedJob;
 use tiebeam_executor::call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
-    SubmitOutcome,
+    JobSubmitOutcome,
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_jobs::environment_traits::ChildJobOptions;
-use tiebeam_jobs::schedules::due_runs::DueRun;
+use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_jobs::{Job, reserved_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
 use tiebeamd_front::bucket_request::FILES_PROTOCOL;
-use tiebeamd_front::service_trait::{RequestSource, RpcCallContext};
+use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
 struct AdmittedCallWithJobDefinition {
@@ -88,10 +88,10 @@ pub async fn start_job(
     job: &'static Job,
     kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
-    let submitter = Submitter::from_call(call)?;
+    let submitter = JobSubmitter::from_call(call)?;
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
     let name = job.declaration.name;
-    if call.has_api_token() && tiebeam_jobs::changes_credentials(name, &admitted.call.params) {
+    if call.has_api_token() && tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) {
         engine.auth.audit_denial(&submitter.user, &submitter.source, name);
         let text = "an API token cannot create tokens or set passwords";
         return Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"));
@@ -115,7 +115,7 @@ pub async fn start_child(
     let protocol = "internal".to_owned();
     let peer = parent.request.peer.clone();
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
-    let submitter = Submitter {
+    let submitter = JobSubmitter {
         user: parent.user.to_string(),
         source,
         facts: Arc::new(facts),
@@ -134,7 +134,7 @@ pub async fn start_as_root(
     params: Params,
     reason: &str,
 ) -> Result<StartedJob, RpcError> {
-    let submitter = Submitter::internal("root");
+    let submitter = JobSubmitter::internal("root");
     let kwargs =
         JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
     let job = tiebeam_jobs::find_job_or_internal(name)
@@ -146,13 +146,13 @@ pub async fn start_as_root(
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
-pub(super) async fn start_scheduled(
+pub(super) async fn start_scheduled_run(
     engine: &Arc<Engine>,
-    run: &DueRun,
+    run: &DueScheduledRun,
     kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
-    let mut admitted = admit_job_call(engine, &Submitter::internal(run.user()), job, kwargs)?;
+    let mut admitted = admit_job_call(engine, &JobSubmitter::internal(run.user()), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
     start_admitted_job(engine, admitted).await
 }
@@ -162,7 +162,7 @@ pub(super) fn internal_call_context(
     engine: &Engine,
     user: &str,
 ) -> Result<JobCallContext, RpcError> {
-    Submitter::internal(user).call_context(engine)
+    JobSubmitter::internal(user).call_context(engine)
 }
 
 async fn start_admitted_job(
@@ -171,7 +171,7 @@ async fn start_admitted_job(
 ) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
     if let Some(id) = admitted.call.existing_job_id(&state) {
-        if !engine.job_viewer(&admitted.call.user).owns_job(&admitted.call.user, &id) {
+        if !engine.job_visibility_for_user(&admitted.call.user).owns_job(&admitted.call.user, &id) {
             let text = "a deleted user of your name has used this `request_id`";
             return Err(RpcError::invalid("request_id", text).hint("give another one"));
         }
@@ -179,10 +179,10 @@ async fn start_admitted_job(
     }
     (admitted.job.declaration.state_check)(
         &state,
-        principal_for_user(engine, &admitted.call.user),
+        user_with_current_time(engine, &admitted.call.user),
         &admitted.call.params,
     )
-    .map_err(|error| plan_call::as_stale_plan_error(&admitted.call, error))?;
+    .map_err(|error| saved_plan_lookup::as_stale_plan_error(&admitted.call, error))?;
     admission_limits::check_admission(engine, &state, &admitted.call)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run_or_queue_job(&engine, admitted).await });
@@ -190,7 +190,7 @@ async fn start_admitted_job(
 }
 
 /// Runs an unrecorded (volatile) read job, which leaves no history record. The result gets a job id
-/// from `VolatileResults`, under which this node can store the result.
+/// from `UnrecordedReadResultStore`, under which this node can store the result.
 ///
 /// # Errors
 /// Any refusal or failure that prevents a result.
@@ -201,7 +201,7 @@ pub async fn run_unrecorded_read(
     kwargs: JobCallOptions,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job_definition(engine, name)?;
-    let admitted = admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?;
+    let admitted = admit_job_call(engine, &JobSubmitter::from_call(call)?, job, kwargs)?;
     if job.declaration.execution == ExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
@@ -214,10 +214,11 @@ pub async fn run_unrecorded_read(
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
-    (job.declaration.state_check)(&state, principal_for_user(engine, &user), &params)?;
+    (job.declaration.state_check)(&state, user_with_current_time(engine, &user), &params)?;
     let facts = JobNonceAndLiveJob { nonce, live: None };
     let plan =
-        job_function::run_job_function(engine, job, &user, &params, state, facts, false).await;
+        job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
+            .await;
     let id = engine.volatile.next_id();
     let mut result =
         tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
@@ -228,17 +229,17 @@ pub async fn run_unrecorded_read(
 }
 
 /// The user and the source of a job call.
-struct Submitter {
+struct JobSubmitter {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
     child_options: ChildJobOptions,
 }
 
-impl Submitter {
-    fn internal(user: &str) -> Submitter {
+impl JobSubmitter {
+    fn internal(user: &str) -> JobSubmitter {
         let facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
-        Submitter {
+        JobSubmitter {
             user: user.to_owned(),
             source: "master".to_owned(),
             facts: Arc::new(facts),
@@ -247,7 +248,7 @@ impl Submitter {
     }
 
     fn call_context(&self, engine: &Engine) -> Result<JobCallContext, RpcError> {
-        let nonce = engine.keys.cluster.fresh_nonce();
+        let nonce = engine.keys.cluster.generate_nonce();
         Ok(JobCallContext {
             user: self.user.clone(),
             request: self.facts.clone(),
@@ -256,10 +257,10 @@ impl Submitter {
         })
     }
 
-    fn from_call(call: &RpcCallContext) -> Result<Submitter, RpcError> {
+    fn from_call(call: &RpcCallContext) -> Result<JobSubmitter, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
-        Ok(Submitter {
+        Ok(JobSubmitter {
             user,
             source: format_request_source(call.source),
             facts: call.facts.clone(),
@@ -268,20 +269,20 @@ impl Submitter {
     }
 }
 
-fn principal_for_user<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
+fn user_with_current_time<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
     CallingUserAndTime { user, now: engine.now_for_expiry() }
 }
 
 fn admit_job_call(
     engine: &Arc<Engine>,
-    submitter: &Submitter,
+    submitter: &JobSubmitter,
     job: &'static Job,
     mut kwargs: JobCallOptions,
 ) -> Result<AdmittedCallWithJobDefinition, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
     let user = submitter.user.clone();
-    let plan = plan_call::resolve_plan(engine, &user, declaration, &mut kwargs)?;
+    let plan = saved_plan_lookup::resolve_saved_plan(engine, &user, declaration, &mut kwargs)?;
     let caller = submitter.call_context(engine)?;
     let state = engine.applied.state();
     let digest = |call: &Value| {
@@ -290,7 +291,7 @@ fn admit_job_call(
     let needs = |declaration: &JobDeclaration, params: &Params| {
         let mut needs = tiebeam_jobs::rights_with_permit_scope(
             &state,
-            principal_for_user(engine, &user),
+            user_with_current_time(engine, &user),
             declaration,
             params,
         );
@@ -336,10 +337,10 @@ fn check_integer_range(params: &Params) -> Result<(), RpcError> {
 }
 
 /// Formats a call's source for audit records.
-pub fn format_request_source(source: RequestSource) -> String {
+pub fn format_request_source(source: LoginSourceAddress) -> String {
     match source {
-        RequestSource::Address(address) => address.to_string(),
-        RequestSource::Unix => "unix".to_owned(),
+        LoginSourceAddress::Address(address) => address.to_string(),
+        LoginSourceAddress::Unix => "unix".to_owned(),
     }
 }
 
@@ -374,7 +375,7 @@ async fn queue_job(
     admission_limits::check_queued_parameter_bytes(state, call)?;
     let inputs = encrypt_params(engine, &call.params)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
-    let started = propose_call(engine, call, Body::Submit(Box::new(submission))).await?;
+    let started = propose_job_submission(engine, call, Body::Submit(Box::new(submission))).await?;
     // Only a schedule's run can be stale here, and the next poll submits it again.
     started.ok_or_else(|| RpcError::new(ErrorCode::Internal, "the submission is stale"))
 }
@@ -398,7 +399,7 @@ async fn run_single_entry_job(
                 let facts = JobNonceAndLiveJob { nonce: call.nonce.clone(), live: None };
                 let view = state.clone();
                 let dry_run = call.kwargs.dry_run;
-                job_function::run_job_function(
+                job_function_runner::run_job_function(
                     engine,
                     job,
                     &call.user,
@@ -413,7 +414,9 @@ async fn run_single_entry_job(
         let submission = build_submission(engine, call, &state, None)?;
         let entry =
             call.build_single_entry_job(submission, plan, (scheduled, engine.proposer.wall_now()));
-        if let Some(started) = propose_call(engine, call, Body::RunOnce(Box::new(entry))).await? {
+        if let Some(started) =
+            propose_job_submission(engine, call, Body::RunOnce(Box::new(entry))).await?
+        {
             return Ok(started);
         }
         state = engine.applied.state();
@@ -428,7 +431,7 @@ async fn run_single_entry_job(
 
 /// Proposes the log entry for a job call. Returns `None` if the entry was rejected as stale,
 /// because the State that the job was planned against has changed.
-async fn propose_call(
+async fn propose_job_submission(
     engine: &Engine,
     call: &call_admission::AdmittedCall,
     body: Body,
@@ -438,9 +441,9 @@ async fn propose_call(
     let answer = engine.proposer.propose(body).await;
     let answer = answer.map_err(|error| with_key(error.to_rpc_error(key.is_some())))?;
     match call_admission::to_submit_outcome(answer) {
-        SubmitOutcome::Started(started) => Ok(Some(started)),
-        SubmitOutcome::Stale => Ok(None),
-        SubmitOutcome::Refused(error) => Err(with_key(error)),
+        JobSubmitOutcome::Started(started) => Ok(Some(started)),
+        JobSubmitOutcome::Stale => Ok(None),
+        JobSubmitOutcome::Refused(error) => Err(with_key(error)),
     }
 }
 

@@ -2,10 +2,10 @@
 //! loop can exit unnoticed.
 
 use crate::background::certificates::{renewal, served_certificate};
-use crate::background::database_agents;
-use crate::background::file_replication::{bucket_scan, bucket_sync, images, sweep};
+use crate::background::file_replication::{bucket_scan, bucket_sync, garbage_collection, images};
 use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
+use crate::background::postgres_agent_supervisor;
 use crate::background::{
     clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
     managed_file_drift, notification_feeds, observation_sender, output_replication,
@@ -51,7 +51,7 @@ pub fn spawn_background_loops(
         ("agent", command_agent::run_command_agent(engine.clone()).boxed()),
         ("journal-cleanup", command_agent::prune_command_journals(engine.clone()).boxed()),
         ("membership", membership_loop::run_membership_loop(engine.clone(), raft.clone()).boxed()),
-        ("member-facts", membership_loop::poll_member_facts(engine.clone()).boxed()),
+        ("member-facts", membership_loop::poll_member_statuses(engine.clone()).boxed()),
         (
             "history-progress",
             membership_loop::broadcast_durable_ranges(engine.clone(), raft.clone()).boxed(),
@@ -63,11 +63,11 @@ pub fn spawn_background_loops(
         ("bucket-sync", bucket_sync::run_bucket_sync(engine.clone()).boxed()),
         ("bucket-scan", bucket_scan::run_bucket_scan(engine.clone()).boxed()),
         ("drift-scan", managed_file_drift::run_drift_scan(engine.clone()).boxed()),
-        ("file-sweep", sweep::run_file_sweep(engine.clone()).boxed()),
+        ("file-sweep", garbage_collection::run_file_garbage_collection(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
         (
             "certificate-reload",
-            served_certificate::watch_ssl_section(engine.clone(), ssl_revision).boxed(),
+            served_certificate::reload_on_ssl_changes(engine.clone(), ssl_revision).boxed(),
         ),
         ("config-file", cluster_yaml::run_config_publisher(engine.clone()).boxed()),
         ("observations", observation_sender::run_observation_sender(engine.clone()).boxed()),
@@ -75,7 +75,7 @@ pub fn spawn_background_loops(
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::enforce_retention(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
-        ("database-agents", database_agents::run_database_agents(engine.clone()).boxed()),
+        ("database-agents", postgres_agent_supervisor::run_database_agents(engine.clone()).boxed()),
         ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),
         ("volume-scan", database_problems::scan_volume_directories(engine.clone()).boxed()),
     ];

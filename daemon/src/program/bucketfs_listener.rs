@@ -2,7 +2,7 @@
 
 use crate::cluster::lock;
 use crate::engine::Engine;
-use crate::program::node_error::DaemonRunError;
+use crate::program::daemon_run_error::DaemonRunError;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use tiebeamd_front::{ApiServer, ListenerHandle};
@@ -19,7 +19,7 @@ fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
 impl BucketFsListener {
     /// # Errors
     /// The new address cannot be bound. The old listener stays then.
-    pub async fn follow_settings(
+    pub async fn rebind_if_address_changed(
         &self,
         engine: &Engine,
         front: &ApiServer,

@@ -1,9 +1,9 @@
 //! `tiebeamd check`: verifies a stopped node's log, snapshots, history and hash chain, and prints
 //! the problems found. The command changes nothing.
 
-use crate::background::health::expected_digest_chain;
+use crate::background::health::expected_digest_chain_bounds;
 use crate::local::ca;
-use crate::local::hardening::{self, HardeningError};
+use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::FilesystemRaftDisk;
@@ -14,7 +14,7 @@ use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
 use tiebeam_replica::io_traits::Disk;
-use tiebeam_replica::raft_log::{self, LogError, RaftLogFindingKind};
+use tiebeam_replica::raft_log::{self, RaftLogError, RaftLogFindingKind};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::history::{
@@ -25,14 +25,14 @@ use tiebeamd_store::history::{
 pub enum DataDirCheckError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be checked now")]
-    Folder(#[source] HardeningError),
+    Folder(#[source] ProcessOrDataDirError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] SnapshotError),
     #[error("the log cannot be read")]
-    Log(#[source] LogError),
+    Log(#[source] RaftLogError),
     #[error("the history cannot be read")]
     History(#[source] HistoryError),
     /// The snapshot and the log are intact, but replaying them fails.
@@ -57,13 +57,13 @@ pub fn print_state_hashes(data: &Path, at: Option<u64>) -> Result<(), DataDirChe
         Some(index) => offline.replay_committed_to(index, own),
         None => offline.replay_committed(own),
     });
-    print!("{}", format_digest(&replayed.map_err(DataDirCheckError::Digest)?.state));
+    print!("{}", format_state_hashes(&replayed.map_err(DataDirCheckError::Digest)?.state));
     Ok(())
 }
 
 /// Formats one line per hash. The node's name is omitted, so that the output of several nodes can
 /// be compared.
-fn format_digest(state: &State) -> String {
+fn format_state_hashes(state: &State) -> String {
     format!(
         "applied {}\nstate {}\nrevision {} {}\nchain {} {}\n",
         state.applied,
@@ -90,7 +90,7 @@ pub fn check_data_dir(data: &Path) -> Result<bool, DataDirCheckError> {
     let (history, report) = check_history(data, chain, alone)?;
     let mut sound = check_keys(data) && snapshots && log && history;
     if sound {
-        sound = check_truncation(data, &identity, newest.as_ref(), report.as_ref())?;
+        sound = check_for_lost_tail(data, &identity, newest.as_ref(), report.as_ref())?;
     }
     let gaps = report.is_some_and(|report| !report.gaps.is_empty());
     let verdict = match (sound, gaps) {
@@ -221,7 +221,7 @@ fn check_history(
     let HistoryChainEnds { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
     let begin = Head { index: floor_index.max(1) - 1, hash: floor_previous };
     let report = match &chain {
-        Some(chain) => verify_against_state(&folder, begin, expected_digest_chain(chain)),
+        Some(chain) => verify_against_state(&folder, begin, expected_digest_chain_bounds(chain)),
         None => verify_segments(&folder, None),
     };
     let mut report = report.map_err(DataDirCheckError::History)?;
@@ -267,7 +267,7 @@ fn check_history(
 
 /// Checks that neither the log nor the history has lost its tail. A missing segment leaves no
 /// corrupt byte to detect, so the log and the history are compared with each other.
-fn check_truncation(
+fn check_for_lost_tail(
     data: &Path,
     identity: &Identity,
     newest: Option<&NewestSnapshot>,
@@ -327,13 +327,13 @@ fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::init::{InitOptions, init_cluster};
+    use crate::program::init::{ClusterInitOptions, init_cluster};
 
     #[tokio::test]
     async fn missing_log_fails_the_check() {
         let data = std::env::temp_dir().join(format!("tiebeam-check-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&data);
-        let options = InitOptions {
+        let options = ClusterInitOptions {
             data: data.clone(),
             node_id: 11,
             name: "n11".to_owned(),
@@ -370,14 +370,14 @@ mod tests {
     #[test]
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
         use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
         let folder = ScratchFolder::new();
         let mut maker = RecordGenerator::new();
         let records = maker.next_jobs(30);
         let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
-            let thread = RunningHistory::spawn(start).unwrap();
+            let thread = RunningHistoryStore::spawn(start).unwrap();
             of.clone().for_each(|at| thread.handle.archive(records[at].clone()).unwrap());
-            thread.handle.sync_to(of.end as u64).unwrap();
+            thread.handle.wait_until_durable(of.end as u64).unwrap();
             thread.stop().unwrap();
         };
         let head = |index: usize| Head {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, MasterHostAndName,
-    MasterLocation, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
+    MasterHostAndName, MasterLocation, RequestCredentials, RpcCallContext, RpcMethodPlacement,
     SubscriberEventStream, WebSocketLoginValidity,
 };
 
@@ -50,7 +50,7 @@ impl DaemonApiService for DamagedNodeService {
         self.node_id
     }
 
-    fn routing(&self) -> MasterLocation {
+    fn master_location(&self) -> MasterLocation {
         MasterLocation::NoMaster
     }
 
@@ -58,7 +58,7 @@ impl DaemonApiService for DamagedNodeService {
         vec![STATUS_METHOD]
     }
 
-    fn method_class(&self, method: &str) -> RpcMethodPlacement {
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
         if method == STATUS_METHOD { RpcMethodPlacement::Here } else { RpcMethodPlacement::Master }
     }
 
@@ -74,7 +74,7 @@ impl DaemonApiService for DamagedNodeService {
         json!({"openrpc": "1.2.6", "methods": []})
     }
 
-    fn is_job(&self, _name: &str) -> bool {
+    fn job_name_exists(&self, _name: &str) -> bool {
         false
     }
 
@@ -83,7 +83,7 @@ impl DaemonApiService for DamagedNodeService {
     fn login(
         &self,
         credentials: RequestCredentials,
-        _source: RequestSource,
+        _source: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         let caller = match credentials {
             RequestCredentials::Unix { uid: 0, pid } => Ok(Arc::new(AuthenticatedCaller {

@@ -38,7 +38,7 @@ const READY_S: u32 = 60;
 const DEMO_DATABASE: &str = "shop";
 
 #[derive(Clone, Debug)]
-pub struct DevOptions {
+pub struct DevClusterOptions {
     /// The number of nodes. Defaults to the number of existing nodes, or three for a new cluster.
     pub nodes: Option<u32>,
     /// The data directory. The default is a temporary one.
@@ -94,7 +94,7 @@ pub enum DevClusterError {
     Call(#[source] DevAdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
-    #[error("{}", tiebeam_databases::node_requests::NOT_INSTALLED)]
+    #[error("{}", tiebeam_databases::volume_node_requests::NOT_INSTALLED)]
     NoPostgres,
     /// A stop signal arrived.
     #[error("stopped before the cluster was up")]
@@ -152,7 +152,8 @@ impl Drop for DevCluster {
             let data = node.data.clone();
             async move { database::stop_instances(folder, id, &data).await }
         };
-        self.signals.run_to_end(futures_util::future::join_all(self.nodes.iter().map(stop)));
+        self.signals
+            .run_ignoring_signals(futures_util::future::join_all(self.nodes.iter().map(stop)));
     }
 }
 
@@ -161,7 +162,7 @@ impl Drop for DevCluster {
 ///
 /// # Errors
 /// See [`DevClusterError`].
-pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError> {
+pub fn run_dev_cluster(options: &DevClusterOptions) -> Result<ExitCode, DevClusterError> {
     if options.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(DevClusterError::Nodes);
     }
@@ -187,7 +188,9 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
             &mut cluster.signals,
         )?);
     }
-    cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
+    cluster
+        .start_all_nodes(options)
+        .inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
     if let Some(name) = &options.database {
         cluster.add_database(name)?;
     } else if has_postgres {
@@ -199,7 +202,7 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
     }
     if let Some(demo) = &cluster.demo {
         let client = cluster.admin_client()?;
-        cluster.signals.run_unless_stopped(demo.populate(&client))??;
+        cluster.signals.run_unless_stopped(demo.create_sample_data(&client))??;
     }
     let json_file = cluster.write_dev_json()?;
     if !options.quiet {
@@ -211,7 +214,7 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
     }
 }
 
-fn create_cluster_dir(options: &DevOptions) -> Result<DevClusterFolder, DevClusterError> {
+fn create_cluster_dir(options: &DevClusterOptions) -> Result<DevClusterFolder, DevClusterError> {
     let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
@@ -229,7 +232,7 @@ fn create_cluster_dir(options: &DevOptions) -> Result<DevClusterFolder, DevClust
 }
 
 /// Returns a node's listen address: the first node's address plus the difference between their ids.
-fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevClusterError> {
+fn node_address(options: &DevClusterOptions, id: u32) -> Result<SocketAddr, DevClusterError> {
     let wrong = || DevClusterError::Addresses(options.listen);
     let offset = id - FIRST_ID;
     match options.listen.ip() {
@@ -247,7 +250,7 @@ fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevClusterE
 
 /// Returns `PATH` with this executable's directory appended, so that a `tiebeam` binary in that
 /// directory is found without being installed.
-fn extended_search_path() -> OsString {
+fn path_with_executable_folder() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(executable_folder());
     std::env::join_paths(folders).unwrap_or(path)
@@ -268,7 +271,7 @@ impl DevCluster {
     }
 
     /// Starts the existing nodes, creates the missing ones, and waits until all are ready.
-    fn bring_up(&mut self, options: &DevOptions) -> Result<(), DevClusterError> {
+    fn start_all_nodes(&mut self, options: &DevClusterOptions) -> Result<(), DevClusterError> {
         let existing: Vec<u32> =
             (FIRST_ID..FIRST_ID + NODES_MAX).filter(|id| self.node_exists(*id)).collect();
         let count = match (options.nodes, existing.len()) {
@@ -318,7 +321,7 @@ impl DevCluster {
 
     /// Runs `tiebeamd init` for the first node, after generating the admin password if there is
     /// none.
-    fn init_first_node(&mut self, options: &DevOptions) -> Result<u32, DevClusterError> {
+    fn init_first_node(&mut self, options: &DevClusterOptions) -> Result<u32, DevClusterError> {
         if !self.password.exists() {
             let made =
                 keys::cluster_key::random_bytes::<12>().map_err(DevClusterError::Password)?;
@@ -337,7 +340,7 @@ impl DevCluster {
     }
 
     /// Adds a node by requesting a join token from the cluster and running `tiebeamd join`.
-    fn join_node(&mut self, options: &DevOptions, id: u32) -> Result<(), DevClusterError> {
+    fn join_node(&mut self, options: &DevClusterOptions, id: u32) -> Result<(), DevClusterError> {
         let request = json!({"nid": id, "role": "voter"});
         let made = self.run_job("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
@@ -355,11 +358,11 @@ impl DevCluster {
         if self.run_setup_command(join)? { Ok(()) } else { Err(DevClusterError::Join(id)) }
     }
 
-    fn start_node(&mut self, id: u32, options: &DevOptions) -> Result<(), DevClusterError> {
+    fn start_node(&mut self, id: u32, options: &DevClusterOptions) -> Result<(), DevClusterError> {
         let data = self.data_folder(id);
         Identity::read(&data).map_err(DevClusterError::Identity)?;
-        database::add_disk(&self.folder.path, id, &data)?;
-        settings_sections::add_files_folder(&self.folder.path, id, &data)?;
+        database::configure_node_disk(&self.folder.path, id, &data)?;
+        settings_sections::add_files_section(&self.folder.path, id, &data)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;
         }
@@ -439,7 +442,7 @@ impl DevCluster {
         Ok(path)
     }
 
-    fn print_usage_hints(&self, options: &DevOptions, json_file: &Path) {
+    fn print_usage_hints(&self, options: &DevClusterOptions, json_file: &Path) {
         for node in &self.nodes {
             println!("node {}: {}  (pid {})", node.id, node.url(), node.child.id());
         }
@@ -466,7 +469,7 @@ impl DevCluster {
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.node_urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
-        let etc = settings_sections::managed_files_folder(&self.folder.path);
+        let etc = settings_sections::template_output_folder(&self.folder.path);
         println!("  export {ETC_VARIABLE}={}", etc.display());
         if let Some(chat) = self.mock_chat_url() {
             println!("  export {}={chat}", demo::CHAT_VARIABLE);
@@ -492,7 +495,7 @@ impl DevCluster {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", command])
-            .env("PATH", extended_search_path())
+            .env("PATH", path_with_executable_folder())
             .env("TIEBEAM_URL", self.first_node_url())
             .env("TIEBEAM_MEMBERS", self.node_urls())
             .env("TIEBEAM_CA", self.ca_file())
@@ -500,7 +503,7 @@ impl DevCluster {
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
             .envs(self.mock_chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
             .envs(self.database.iter().map(|(_, uri)| (database::URI_VARIABLE, uri)))
-            .env(ETC_VARIABLE, settings_sections::managed_files_folder(&self.folder.path))
+            .env(ETC_VARIABLE, settings_sections::template_output_folder(&self.folder.path))
             .env("TIEBEAM_DEV", json_file);
         // A stop signal to this process sends SIGTERM to the user's command, whose exit status is
         // still reported.
@@ -537,8 +540,8 @@ mod tests {
         std::fs::remove_dir_all(&path).expect("removed");
     }
 
-    fn options(listen: &str) -> DevOptions {
-        DevOptions {
+    fn options(listen: &str) -> DevClusterOptions {
+        DevClusterOptions {
             console: None,
             demo: false,
             database: None,

@@ -21,7 +21,7 @@ use tiebeam_replica::recovery::{self, RaftRecoveryError};
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 #[derive(Clone, Debug)]
-pub struct InitOptions {
+pub struct ClusterInitOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The node's id.
@@ -74,7 +74,7 @@ pub enum InitError {
     Replica(#[source] RaftRecoveryError),
 }
 
-pub struct InitReport {
+pub struct ClusterInitResult {
     /// The generated password, if any. It is shown only once.
     pub password: Option<Secret<String>>,
     /// The CA's certificate file.
@@ -89,7 +89,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 /// # Errors
 /// See [`InitError`]. Files that were already written stay in the directory, so a second `init`
 /// refuses it.
-pub async fn init_cluster(options: &InitOptions) -> Result<InitReport, InitError> {
+pub async fn init_cluster(options: &ClusterInitOptions) -> Result<ClusterInitResult, InitError> {
     validate_options(options)?;
     let (password, generated) = read_or_generate_password(options)?;
     let passwords = PasswordService::new().map_err(InitError::Password)?;
@@ -130,11 +130,11 @@ pub async fn init_cluster(options: &InitOptions) -> Result<InitReport, InitError
     // Write the identity last, because it marks the directory as a complete node.
     identity.write_once(&options.data).map_err(InitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
-    Ok(InitReport { password: generated, ca_file })
+    Ok(ClusterInitResult { password: generated, ca_file })
 }
 
 /// Validates the id, names, addresses and data path of a new node.
-pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
+pub(crate) fn validate_options(options: &ClusterInitOptions) -> Result<(), InitError> {
     let name = |text: &str| Err(InitError::Argument(text.to_owned()));
     if options.node_id == 0 || options.node_id > 0xffff {
         return name("--node-id must be from 1 to 65535");
@@ -175,7 +175,7 @@ pub(crate) fn require_empty_dir(data: &Path) -> Result<(), InitError> {
 
 /// Reads or generates the password of `admin`. The second value is a copy of a generated password.
 fn read_or_generate_password(
-    options: &InitOptions,
+    options: &ClusterInitOptions,
 ) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {
     if let Some(file) = &options.admin_password_file {
         let text = std::fs::read_to_string(file)
@@ -188,7 +188,7 @@ fn read_or_generate_password(
 }
 
 fn create_certificates(
-    options: &InitOptions,
+    options: &ClusterInitOptions,
     keys: &NodeKeys,
     identity: &Identity,
     settings: &Settings,
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn invalid_addresses_are_rejected() {
-        let options = |listen: &str, advertise: Option<&str>| InitOptions {
+        let options = |listen: &str, advertise: Option<&str>| ClusterInitOptions {
             data: PathBuf::new(),
             node_id: 11,
             name: "n11".to_owned(),

@@ -17,7 +17,7 @@ use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decode_change};
-use tiebeam_replica::raft_log::{self, LogCorruption, LogError, RecoveredLog};
+use tiebeam_replica::raft_log::{self, RaftLogCorruption, RaftLogError, RecoveredRaftLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
 use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry};
@@ -26,10 +26,10 @@ use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry};
 pub enum OfflineStateLoadError {
     /// The log could not be read.
     #[error("the log cannot be read")]
-    Log(#[source] LogError),
+    Log(#[source] RaftLogError),
     /// Acknowledged log data is lost.
     #[error("the log is damaged: {0}")]
-    Damaged(LogCorruption),
+    Damaged(RaftLogCorruption),
     /// There is a snapshot and no log.
     #[error("the log is gone; what this node acknowledged cannot be known")]
     LogGone,
@@ -111,7 +111,7 @@ pub struct OfflineRaftStorage {
     newest: Snapshot,
     /// The indices of all snapshots.
     snapshots: Vec<u64>,
-    log: RecoveredLog,
+    log: RecoveredRaftLog,
 }
 
 /// The replicated state at a log index, and the history records that the replay produced.
@@ -136,7 +136,7 @@ impl OfflineRaftStorage {
         // continues from a snapshot that was read.
         let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
             .map_err(OfflineStateLoadError::Snapshots)?;
-        let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
+        let snapshots = snapshot::list_snapshot_indices(&mut disk, SNAPSHOT_FOLDER)
             .map_err(OfflineStateLoadError::Snapshots)?;
         let (mut log, damage) = raft_log::read_intact_prefix(&mut disk, LOG_FOLDER)
             .map_err(OfflineStateLoadError::Log)?;
@@ -149,17 +149,17 @@ impl OfflineRaftStorage {
         let floor = log.floor.index;
         let newest = loaded.snapshot.ok_or(OfflineStateLoadError::NoSnapshot { floor })?;
         let position = newest.meta.position;
-        if position.index >= floor && !has_position(&log, position) {
+        if position.index >= floor && !log_contains_position(&log, position) {
             // The log does not contain the snapshot's position, so the snapshot came from a leader.
             // Treat the log as empty from that position, as the daemon does at its next startup.
             log.hard_state.commit = position.index;
-            log = RecoveredLog { floor: position, entries: Vec::new(), ..log };
+            log = RecoveredRaftLog { floor: position, entries: Vec::new(), ..log };
         }
         Ok(OfflineRaftStorage { disk, newest, snapshots, log })
     }
 
     /// The raft log, which is empty if it does not continue from the newest snapshot.
-    pub fn log(&self) -> &RecoveredLog {
+    pub fn log(&self) -> &RecoveredRaftLog {
         &self.log
     }
 
@@ -289,7 +289,7 @@ impl OfflineRaftStorage {
 }
 
 /// Whether the log contains this index with this term.
-fn has_position(log: &RecoveredLog, position: LogPosition) -> bool {
+fn log_contains_position(log: &RecoveredRaftLog, position: LogPosition) -> bool {
     match position.index.checked_sub(log.floor.index) {
         None => false,
         Some(0) => position == log.floor,

@@ -16,7 +16,7 @@ use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
 use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
 use crate::program::backup::key_encryption::{self, BackupKeyEncryptionError, DecryptedBackupKeys};
-use crate::program::init::{InitError, InitOptions, require_empty_dir, validate_options};
+use crate::program::init::{ClusterInitOptions, InitError, require_empty_dir, validate_options};
 use crate::program::recover::confirm::os_user;
 use crate::program::recover::issue_certificates;
 use serde_json::{Map, json};
@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
+use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecoveryParams};
 use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
@@ -38,7 +38,7 @@ use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
-use tiebeamd_store::history::{HistoryError, HistoryOptions, RunningHistory, verify_segments};
+use tiebeamd_store::history::{HistoryError, HistoryOptions, RunningHistoryStore, verify_segments};
 
 const UNPACKED_FOLDERS: [&str; 3] =
     [archive_format::HISTORY, archive_format::BLOBS, archive_format::FILES];
@@ -184,10 +184,10 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     };
     let (keys, new_ca) =
         write_keys_and_certificates(data, &backup, opened, (&identity, &settings))?;
-    unpack_folders(data, &backup)?;
-    let new = build_restored_incarnation(options, &backup, &state, (&keys, &settings))?;
+    extract_history_and_files(data, &backup)?;
+    let new = build_restore_params(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
-    let new_records = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
+    let new_records = state.restart_as_single_node(&new).map_err(RestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
@@ -211,7 +211,7 @@ fn validate_restore_options(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
 ) -> Result<(), RestoreError> {
-    let as_init = InitOptions {
+    let as_init = ClusterInitOptions {
         data: options.data.clone(),
         node_id: options.node_id,
         name: options.name.clone(),
@@ -304,7 +304,7 @@ fn write_keys_and_certificates(
 }
 
 /// Extracts the history, the command outputs and the buckets' files into the data directory.
-fn unpack_folders(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
+fn extract_history_and_files(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
     for folder in UNPACKED_FOLDERS {
         durable_file::ensure_dir(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
     }
@@ -329,7 +329,7 @@ fn write_file(path: &Path, reader: &mut dyn Read) -> io::Result<()> {
     file.sync_all()
 }
 
-fn build_restored_incarnation(
+fn build_restore_params(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
     state: &State,
@@ -344,7 +344,7 @@ fn build_restored_incarnation(
     facts.insert("backup_node".into(), json!(manifest.node));
     facts.insert("without_secrets".into(), json!(options.without_secrets));
     Ok(ClusterRecoveryParams {
-        cause: ClusterIncarnationCause::Restored,
+        cause: ClusterRecoveryKind::Restored,
         term: state.term + 1,
         node: options.node_id,
         name: options.name.clone(),
@@ -368,14 +368,14 @@ fn append_and_verify_history(
     state: &State,
 ) -> Result<(), RestoreError> {
     let failed = RestoreError::History;
-    let thread =
-        RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
+    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from)))
+        .map_err(failed)?;
     let missing = thread.opened.missing;
     let written = (|| {
         for record in records {
             thread.handle.archive(record)?;
         }
-        thread.handle.sync_to(state.chain.index)
+        thread.handle.wait_until_durable(state.chain.index)
     })();
     let stopped = thread.stop();
     written.map_err(failed)?;

@@ -20,10 +20,10 @@ use crate::local::wall_clock::wall_now;
 use crate::pipeline::leadership_transfer;
 use crate::program::background_tasks;
 use crate::program::bucketfs_listener::BucketFsListener;
+use crate::program::daemon_run_error::DaemonRunError;
 use crate::program::damaged_mode::DamagedNodeService;
-use crate::program::node_error::DaemonRunError;
 use crate::program::startup;
-use crate::program::startup::{RunningNode, assemble_node};
+use crate::program::startup::{RunningNodeComponents, assemble_node};
 use crate::service::client_service::ClientRpcService;
 use crate::state::task_supervisor;
 use std::io::{Read, Write};
@@ -107,7 +107,7 @@ async fn serve_until_shutdown(
                 false => Err(error),
             };
         }
-        engine.cluster.note_caught_up();
+        engine.cluster.mark_caught_up();
     }
     let service = Arc::new(ClientRpcService(engine.clone()));
     let front = ApiServer::new(service).map_err(DaemonRunError::Front)?;
@@ -123,7 +123,7 @@ async fn serve_until_shutdown(
     start_firmware_server(&engine).await?;
     let listening = start_listeners(&engine.data, &settings, &engine.tls, &front).await?;
     let bucketfs = BucketFsListener::default();
-    bucketfs.follow_settings(&engine, &front).await?;
+    bucketfs.rebind_if_address_changed(&engine, &front).await?;
     record_startup_event(&engine);
     background_tasks::spawn_background_loops(&engine, &node.raft, ssl_revision);
     announce_ready(&engine);
@@ -273,7 +273,8 @@ async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), DaemonRunError> 
     // Wait until the first entry of this term is applied, which implies that all earlier committed
     // entries are applied.
     let applied = engine.applied.watch_applied_index();
-    match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
+    match led && wait_until_or_apply_stalls(applied, || engine.is_master(), FIRST_LEADER_WAIT).await
+    {
         true => Ok(()),
         false => Err(DaemonRunError::NoLeader),
     }
@@ -281,7 +282,7 @@ async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), DaemonRunError> 
 
 /// Waits until `is_reached` holds, without a limit while entries keep being applied. Returns false
 /// if no entry is applied for `idle_timeout`.
-async fn wait_while_applying(
+async fn wait_until_or_apply_stalls(
     mut applied: watch::Receiver<u64>,
     is_reached: impl Fn() -> bool,
     idle_timeout: Duration,
@@ -429,15 +430,15 @@ async fn reload_settings(
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
-    if let Err(error) = bucketfs.follow_settings(engine, front).await {
+    if let Err(error) = bucketfs.rebind_if_address_changed(engine, front).await {
         tracing::error!(error = %report::chain(&error), "files.listen stays as it was");
     }
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");
 }
 
 /// Stops the node's threads and peer connections. Call it after the API server has drained.
-async fn stop_node(node: RunningNode) {
-    let RunningNode { engine, replica, history, job_files, peers_end, .. } = node;
+async fn stop_node(node: RunningNodeComponents) {
+    let RunningNodeComponents { engine, replica, history, job_files, peers_end, .. } = node;
     observation_sender::flush_at_shutdown(&engine).await;
     if !engine.cluster.other_members().is_empty() {
         // Give the responses to forwarded calls time to be sent. These responses were produced when
@@ -501,11 +502,13 @@ mod tests {
         let index = seen.clone();
         // The replay takes longer than the idle timeout.
         assert!(
-            wait_while_applying(seen, || *index.borrow() == last, Duration::from_secs(1)).await
+            wait_until_or_apply_stalls(seen, || *index.borrow() == last, Duration::from_secs(1))
+                .await
         );
         let applied = replay.await.expect("it ends");
         assert!(
-            !wait_while_applying(applied.subscribe(), || false, Duration::from_millis(10)).await
+            !wait_until_or_apply_stalls(applied.subscribe(), || false, Duration::from_millis(10))
+                .await
         );
     }
 }

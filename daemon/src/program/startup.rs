@@ -9,19 +9,19 @@ use crate::cluster::peer::{PeerTls, Peers};
 use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
 use crate::engine::probe_process::DeviceProbeProcessHandle;
-use crate::engine::unrecorded_read_results::VolatileResults;
-use crate::engine::user_directory::AppliedUserDirectory;
+use crate::engine::unrecorded_read_results::UnrecordedReadResultStore;
+use crate::engine::user_directory::ReplicatedUserDirectory;
 use crate::local::ca;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
 use crate::program::background_tasks;
-use crate::program::node_error::DaemonRunError;
+use crate::program::daemon_run_error::DaemonRunError;
 use crate::service::peer_handler::PeerHandler;
 use crate::state::applied_state::AppliedStatePublisher;
-use crate::state::metrics::Metrics;
-use crate::state::proposer::{ClusterTimeElapsedCounter, Proposer};
+use crate::state::metrics::NodeMetrics;
+use crate::state::proposer::{ClusterClockDeltaTracker, Proposer};
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::replica_threads::{RaftReplicaDependencies, RecoveredReplica, ReplicaThreads};
@@ -37,7 +37,7 @@ use tiebeam_proto::chain::Head;
 use tiebeamd_host::{
     LocalCommandRunner, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState,
 };
-use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -46,11 +46,11 @@ use tokio_util::sync::CancellationToken;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of a node that shutdown stops in order.
-pub struct RunningNode {
+pub struct RunningNodeComponents {
     pub engine: Arc<Engine>,
     /// The threads that run raft, write the log and apply entries.
     pub replica: ReplicaThreads,
-    pub history: RunningHistory,
+    pub history: RunningHistoryStore,
     /// The thread that writes the YAML copies of job records.
     pub job_files: job_yaml::JobFileWriterThread,
     /// The raft thread's queue.
@@ -74,7 +74,7 @@ pub fn assemble_node(
     data: PathBuf,
     identity: Identity,
     settings: Settings,
-) -> Result<RunningNode, DaemonRunError> {
+) -> Result<RunningNodeComponents, DaemonRunError> {
     let startup = DaemonStartupBuilder { data, identity, settings };
     let (stored, host, commands) = startup.open_storage()?;
     let applied = Arc::new(AppliedStatePublisher::new(stored.recovered.snapshot_state().clone()));
@@ -108,7 +108,7 @@ impl DaemonStartupBuilder {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal, which has thousands of small files, in parallel with the
             // snapshot, the log and the history.
-            let host = scope.spawn(|| open_command_host(&self.data, &self.settings));
+            let host = scope.spawn(|| open_command_runner(&self.data, &self.settings));
             (NodeStorage::open(&self.data, &self.identity), host.join())
         });
         let stored = stored?;
@@ -149,7 +149,7 @@ impl DaemonStartupBuilder {
         host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
         members: PeerNetwork,
-    ) -> Result<RunningNode, DaemonRunError> {
+    ) -> Result<RunningNodeComponents, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
             .map_err(DaemonRunError::Certificates)?;
@@ -157,9 +157,9 @@ impl DaemonStartupBuilder {
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
-        let metrics = Arc::new(Metrics::default());
+        let metrics = Arc::new(NodeMetrics::default());
         let raft = members.queue.0.clone();
-        let stamp = Arc::new(ClusterTimeElapsedCounter::default());
+        let stamp = Arc::new(ClusterClockDeltaTracker::default());
         let parts = RaftReplicaDependencies {
             applied: applied.clone(),
             history: history.handle.clone(),
@@ -169,7 +169,8 @@ impl DaemonStartupBuilder {
             queue: members.queue,
             role: members.role,
         };
-        let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
+        let volatile =
+            UnrecordedReadResultStore::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
@@ -211,7 +212,15 @@ impl DaemonStartupBuilder {
         });
         members.peer_handler.attach_engine(&engine);
         start_apply_progress_reports(&engine, jobs_waiting);
-        Ok(RunningNode { engine, replica, history, job_files, raft, alone, peers_end: members.end })
+        Ok(RunningNodeComponents {
+            engine,
+            replica,
+            history,
+            job_files,
+            raft,
+            alone,
+            peers_end: members.end,
+        })
     }
 }
 
@@ -219,7 +228,7 @@ struct NodeStorage {
     keys: Arc<NodeKeys>,
     recovered: RecoveredReplica,
     alone: bool,
-    history: RunningHistory,
+    history: RunningHistoryStore,
 }
 
 impl NodeStorage {
@@ -237,13 +246,13 @@ impl NodeStorage {
                 HistoryOptions::for_recovery(data, Head { index: chain.index, hash: chain.head })
             }
         };
-        let history = RunningHistory::spawn(&start).map_err(DaemonRunError::History)?;
+        let history = RunningHistoryStore::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
         Ok(NodeStorage { keys, recovered, alone, history })
     }
 }
 
-fn open_command_host(
+fn open_command_runner(
     data: &Path,
     settings: &Settings,
 ) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError> {
@@ -285,14 +294,14 @@ fn start_apply_progress_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU6
     background_tasks::spawn_supervised(
         engine,
         "load",
-        membership_loop::signal_busy_while_applying(engine.clone(), jobs_waiting),
+        membership_loop::defer_background_work_under_load(engine.clone(), jobs_waiting),
     );
-    membership_loop::report_after_each_apply(engine);
+    membership_loop::install_progress_report_hook(engine);
 }
 
 fn spawn_job_file_writer(
     data: &Path,
-    history: &RunningHistory,
+    history: &RunningHistoryStore,
     jobs_waiting: &Arc<AtomicU64>,
 ) -> Result<job_yaml::JobFileWriterThread, DaemonRunError> {
     job_yaml::JobFileWriterThread::spawn(job_yaml::JobFileWriterOptions {
@@ -323,7 +332,7 @@ fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError
     PeerTls::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
 }
 
-fn log_history_opened(history: &RunningHistory) {
+fn log_history_opened(history: &RunningHistoryStore) {
     let opened = &history.opened;
     tracing::info!(
         newest = opened.last,
@@ -352,8 +361,11 @@ fn new_authenticator(
     observations: &Arc<ObservationSpool>,
 ) -> Result<Authenticator, DaemonRunError> {
     let cluster_id = identity.cluster_id.clone();
-    let users =
-        Arc::new(AppliedUserDirectory::new(applied.clone(), members.cluster.clone(), cluster_id));
+    let users = Arc::new(ReplicatedUserDirectory::new(
+        applied.clone(),
+        members.cluster.clone(),
+        cluster_id,
+    ));
     Authenticator::new(users, keys.cluster.clone(), observations.clone())
         .map_err(DaemonRunError::Keys)
 }

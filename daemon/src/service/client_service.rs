@@ -19,8 +19,8 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
 use tiebeamd_front::service_trait::{
-    API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, JoinCall, LoginError,
-    MasterHostAndName, MasterLocation, RequestCredentials, RequestSource, RpcCallContext,
+    API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
+    MasterHostAndName, MasterLocation, NodeJoinHttpRequest, RequestCredentials, RpcCallContext,
     RpcMethodPlacement, SubscriberEventStream, WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
@@ -40,7 +40,7 @@ impl ClientRpcService {
 pub(super) async fn log_in(
     engine: Arc<Engine>,
     credentials: RequestCredentials,
-    source: RequestSource,
+    source: LoginSourceAddress,
 ) -> Result<Arc<AuthenticatedCaller>, LoginError> {
     match engine.auth.login(credentials, &format_request_source(source)).await {
         Ok(login) => {
@@ -84,7 +84,11 @@ pub(super) async fn run_or_forward(
             .await;
             return alone.unwrap_or(answer);
         }
-        crate::service::forward_to_master::reduce_timeout(method, &mut params, begun.elapsed());
+        crate::service::forward_to_master::subtract_elapsed_from_timeout(
+            method,
+            &mut params,
+            begun.elapsed(),
+        );
     }
 }
 
@@ -93,7 +97,7 @@ impl DaemonApiService for ClientRpcService {
         self.engine().identity.node_id
     }
 
-    fn routing(&self) -> MasterLocation {
+    fn master_location(&self) -> MasterLocation {
         let engine = self.engine();
         if engine.is_master() {
             return MasterLocation::Here;
@@ -110,13 +114,13 @@ impl DaemonApiService for ClientRpcService {
         self.engine().settings.load().rpc.on_follower == FollowerCallPolicy::Forward
     }
 
-    fn waits_for_master(&self) -> bool {
+    fn accepts_calls_without_master(&self) -> bool {
         true
     }
 
     fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
         crate::service::masterless_what_happened::is_what_happened_call(method, params)
-            && self.routing() == MasterLocation::NoMaster
+            && self.master_location() == MasterLocation::NoMaster
     }
 
     fn is_read_only(&self, method: &str, params: &Params) -> bool {
@@ -136,7 +140,7 @@ impl DaemonApiService for ClientRpcService {
         rpc_methods::METHODS.iter().map(|method| method.name).collect()
     }
 
-    fn method_class(&self, method: &str) -> RpcMethodPlacement {
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
         rpc_methods::find_method(method).map_or(RpcMethodPlacement::Unknown, |method| method.class)
     }
 
@@ -153,7 +157,7 @@ impl DaemonApiService for ClientRpcService {
         rpc_methods::openrpc_document()
     }
 
-    fn is_job(&self, name: &str) -> bool {
+    fn job_name_exists(&self, name: &str) -> bool {
         // Treat a reserved name as a job name, so that the call proceeds and then fails with the
         // specific error for reserved names.
         tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
@@ -163,7 +167,7 @@ impl DaemonApiService for ClientRpcService {
     fn login(
         &self,
         credentials: RequestCredentials,
-        source: RequestSource,
+        source: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         Box::pin(log_in(self.0.clone(), credentials, source))
     }
@@ -184,9 +188,9 @@ impl DaemonApiService for ClientRpcService {
         params: Params,
     ) -> BoxFuture<'static, Result<Value, RpcError>> {
         let engine = self.0.clone();
-        let class = self.method_class(&method);
+        let class = self.method_placement(&method);
         let may_forward = self.forwards_to_master()
-            || call.source == RequestSource::Unix
+            || call.source == LoginSourceAddress::Unix
             || call.facts.protocol == API_V1_PROTOCOL
             || call.facts.path == tiebeamd_front::web_console::RPC
             || self.can_answer_locally(&method, &params);
@@ -209,7 +213,10 @@ impl DaemonApiService for ClientRpcService {
         )
     }
 
-    fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
+    fn handle_join_request(
+        &self,
+        call: NodeJoinHttpRequest,
+    ) -> BoxFuture<'static, (StatusCode, Value)> {
         Box::pin(handler::handle_join(self.0.clone(), call))
     }
 
@@ -302,7 +309,7 @@ impl DaemonApiService for ClientRpcService {
         &self,
         proof: WebConsoleLoginCredential,
         key: Zeroizing<String>,
-        source: RequestSource,
+        source: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(super::console_sessions::open_session(self.0.clone(), proof, key, source))
     }

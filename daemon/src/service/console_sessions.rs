@@ -13,7 +13,7 @@ use tiebeam_core::State;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, LoginError, RequestCredentials, RequestSource,
+    AuthMethod, AuthenticatedCaller, LoginError, LoginSourceAddress, RequestCredentials,
     WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
@@ -35,12 +35,12 @@ fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginOrDownloadCo
 async fn log_in_by_code(
     engine: &Engine,
     code: &str,
-    source: RequestSource,
+    source: LoginSourceAddress,
 ) -> Result<Arc<AuthenticatedCaller>, LoginError> {
     let grant = redeem_one_time_code(engine, code).filter(|grant| grant.output.is_none());
     let caller = grant.and_then(|grant| grant.call.caller);
     let user = caller.as_ref().map(|caller| caller.user.as_str());
-    engine.auth.audit_code_login(user, &format_request_source(source)).await;
+    engine.auth.audit_console_code_login(user, &format_request_source(source)).await;
     caller.ok_or(LoginError::Wrong)
 }
 
@@ -50,7 +50,7 @@ pub async fn open_session(
     engine: Arc<Engine>,
     proof: WebConsoleLoginCredential,
     key: Zeroizing<String>,
-    source: RequestSource,
+    source: LoginSourceAddress,
 ) -> Result<(Zeroizing<String>, Value), LoginError> {
     let is_renewal =
         matches!(proof, WebConsoleLoginCredential::Login(RequestCredentials::Session { .. }));

@@ -3,7 +3,7 @@
 
 use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
-use crate::pipeline::firmware_image_requests::transfer_mark_name;
+use crate::pipeline::firmware_image_requests::transfer_marker_file_name;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::RANGE;
@@ -23,7 +23,7 @@ use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareDownloadUrlParts, ImageTransferId, LOAD_S,
 };
 use tiebeam_proto::limits::HEAD_READ;
-use tiebeamd_front::byte_range::DownloadHead;
+use tiebeamd_front::byte_range::RangeResponseHead;
 use tiebeamd_store::file_store::ImageTransferMarkerKind;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -65,17 +65,16 @@ pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
 
 /// Returns the firmware image that this node offers for a transfer attempt, if the local state
 /// shows that the attempt is in progress.
-fn active_image_offer(
+fn image_for_active_transfer(
     engine: &Engine,
     attempt: ImageTransferId,
 ) -> Option<FirmwareDownloadUrlParts> {
     let state = engine.applied.state();
-    let job = state
-        .jobs
-        .get(&attempt.job)
-        .filter(|job| !job.has_ended() && !job.recorded.contains_key(&attempt.closed_key()))?;
+    let job = state.jobs.get(&attempt.job).filter(|job| {
+        !job.has_ended() && !job.recorded.contains_key(&attempt.transfer_closed_memo_key())
+    })?;
     let offer =
-        FirmwareDownloadUrlParts::deserialize(job.recorded.get(&attempt.image_offer_key())?)
+        FirmwareDownloadUrlParts::deserialize(job.recorded.get(&attempt.download_url_memo_key())?)
             .ok()?;
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
@@ -85,12 +84,12 @@ async fn resolve_image_url(
     path: &str,
 ) -> Option<(String, FirmwareFileNameSizeHash)> {
     let (attempt, code) = ImageTransferId::parse_download_path(path)?;
-    if active_image_offer(engine, attempt).is_none() {
+    if image_for_active_transfer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.linearizable_state()).await;
     }
-    let offer = active_image_offer(engine, attempt)
+    let offer = image_for_active_transfer(engine, attempt)
         .filter(|offer| offer.code.as_bytes().ct_eq(code.as_bytes()).into())?;
-    Some((transfer_mark_name(engine, attempt), offer.file))
+    Some((transfer_marker_file_name(engine, attempt), offer.file))
 }
 
 async fn handle_image_download(
@@ -104,8 +103,8 @@ async fn handle_image_download(
     let Some((attempt, file)) = resolve_image_url(&engine, request.uri().path()).await else {
         return head.status(StatusCode::NOT_FOUND).body(Body::default());
     };
-    let DownloadHead { status, headers, range } =
-        DownloadHead::for_range(request.headers().get(RANGE), file.bytes);
+    let RangeResponseHead { status, headers, range } =
+        RangeResponseHead::for_range(request.headers().get(RANGE), file.bytes);
     let body = match request.method() == Method::HEAD || range.is_empty() {
         true => Body::default(),
         false => stream_image(engine, attempt, file, range).await,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, RequestSource, RpcCallContext,
+    AuthMethod, AuthenticatedCaller, LoginSourceAddress, RpcCallContext,
 };
 use tokio::time::Instant;
 
@@ -122,7 +122,7 @@ fn is_idempotent(method: &str, params: &Params) -> bool {
 
 /// Subtracts `waited` from the call's timeout parameter, so that a retry does not extend the
 /// caller's total wait.
-pub fn reduce_timeout(method: &str, params: &mut Params, waited: Duration) {
+pub fn subtract_elapsed_from_timeout(method: &str, params: &mut Params, waited: Duration) {
     let name = if method == "job_exec" { "kwargs" } else { "timeout_s" };
     let second = match params {
         Params::Positional(list) => list.get_mut(1),
@@ -158,8 +158,8 @@ pub async fn call_master(
         caller: call.caller.as_deref().map(ForwardedCaller::from_caller),
         facts: (*call.facts).clone(),
         source: match call.source {
-            RequestSource::Address(address) => Some(address),
-            RequestSource::Unix => None,
+            LoginSourceAddress::Address(address) => Some(address),
+            LoginSourceAddress::Unix => None,
         },
         number: 0,
     };
@@ -167,14 +167,14 @@ pub async fn call_master(
     loop {
         let begun = Instant::now();
         let attempt = forward_once(engine, call, &mut forwarded).await;
-        if method == "job_exec" && matches!(attempt, ForwardOutcome::Lost) {
+        if method == "job_exec" && matches!(attempt, CallForwardingOutcome::Lost) {
             // Time spent waiting on the lost master does not count toward the timeout for finding a
             // new master.
             until += begun.elapsed();
         }
         match attempt {
-            ForwardOutcome::Answered(Ok(value)) => return Ok(value),
-            ForwardOutcome::Answered(Err(error))
+            CallForwardingOutcome::Answered(Ok(value)) => return Ok(value),
+            CallForwardingOutcome::Answered(Err(error))
                 if error.code != ErrorCode::NoMaster
                     || engine.is_master()
                     || Instant::now() >= until =>
@@ -182,24 +182,24 @@ pub async fn call_master(
                 return Err(error);
             }
             // Do not retry while this node drains. The client can retry on another node.
-            ForwardOutcome::Lost
+            CallForwardingOutcome::Lost
                 if !repeat || Instant::now() >= until || call.stop.is_cancelled() =>
             {
-                return lost_call_response(method, repeat);
+                return connection_lost_response(method, repeat);
             }
-            ForwardOutcome::Unsent if Instant::now() >= until => {
+            CallForwardingOutcome::Unsent if Instant::now() >= until => {
                 let text = "there is no master to take this call";
                 return Err(RpcError::new(ErrorCode::NoMaster, text));
             }
             _ => tokio::time::sleep(RETRY_DELAY).await,
         }
-        reduce_timeout(method, &mut forwarded.params, begun.elapsed());
+        subtract_elapsed_from_timeout(method, &mut forwarded.params, begun.elapsed());
     }
 }
 
 /// Builds the client's response for a forwarded call that is not retried after the connection to
 /// the master was lost.
-fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
+fn connection_lost_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
         // Report the job as unfinished, as during a shutdown, so that the client calls `job_wait`
         // again.
@@ -210,7 +210,7 @@ fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
     Err(error.hint("look for the job with job_history before you call again"))
 }
 
-enum ForwardOutcome {
+enum CallForwardingOutcome {
     /// The master responded.
     Answered(Result<Value, RpcError>),
     /// The call certainly did not reach the master.
@@ -224,21 +224,21 @@ async fn forward_once(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     forwarded: &mut ForwardedCall,
-) -> ForwardOutcome {
+) -> CallForwardingOutcome {
     let cluster = &engine.cluster;
     if engine.is_master() {
         // This node became the master meanwhile, so the service runs the call here.
         let text = "the master moved to this node";
-        return ForwardOutcome::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
+        return CallForwardingOutcome::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
     }
     let (Some(master), Some(peers)) = (cluster.remote_master(), cluster.peers()) else {
-        return ForwardOutcome::Unsent;
+        return CallForwardingOutcome::Unsent;
     };
     // Use a random id, because a counter could collide with a call from before this node's restart.
     forwarded.number =
         crate::local::keys::cluster_key::random_bytes().map_or(0, u64::from_le_bytes);
     let body = serde_json::to_vec(forwarded).unwrap_or_default();
-    let sent = peer_rpc::post_request("/call".to_owned(), body);
+    let sent = peer_rpc::build_post_request("/call".to_owned(), body);
     // Blocking calls have no timeout. The peer connection detects a lost master.
     let method = forwarded.method.as_str();
     let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
@@ -251,17 +251,17 @@ async fn forward_once(
     let answered = async {
         let answer = match peers.request(master, sent).await {
             Ok(answer) => answer,
-            Err(error) if error.is_unsent() => return ForwardOutcome::Unsent,
-            Err(_) => return ForwardOutcome::Lost,
+            Err(error) if error.is_unsent() => return CallForwardingOutcome::Unsent,
+            Err(_) => return CallForwardingOutcome::Lost,
         };
         let read =
             peer_rpc::read_limited_body(answer.into_body(), peer_rpc::RESPONSE_BYTES_MAX).await;
         let answer = read.ok().and_then(|bytes| decode_response(&bytes));
-        answer.map_or(ForwardOutcome::Lost, ForwardOutcome::Answered)
+        answer.map_or(CallForwardingOutcome::Lost, CallForwardingOutcome::Answered)
     };
     tokio::select! {
         answered = answered => answered,
-        () = limit => ForwardOutcome::Lost,
+        () = limit => CallForwardingOutcome::Lost,
         given_up = cancel_call_on_shutdown(cluster, call, master, forwarded) => given_up,
     }
 }
@@ -273,20 +273,21 @@ async fn cancel_call_on_shutdown(
     call: &RpcCallContext,
     master: u64,
     forwarded: &ForwardedCall,
-) -> ForwardOutcome {
+) -> CallForwardingOutcome {
     call.stop.cancelled().await;
     if forwarded.method == "job_wait" {
-        return ForwardOutcome::Answered(Ok(json!(false)));
+        return CallForwardingOutcome::Answered(Ok(json!(false)));
     }
     let until = Instant::now() + DRAIN_WAIT;
     while Instant::now() < until {
-        let stop = peer_rpc::post_request(format!("/call-stop/{}", forwarded.number), Bytes::new());
+        let stop =
+            peer_rpc::build_post_request(format!("/call-stop/{}", forwarded.number), Bytes::new());
         // Repeat the stop request regardless of the response, because the stop request may reach
         // the master before the call does.
         let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
         tokio::time::sleep(STOP_INTERVAL).await;
     }
-    ForwardOutcome::Lost
+    CallForwardingOutcome::Lost
 }
 
 /// Encodes the response to a forwarded call for the wire.
@@ -321,7 +322,7 @@ mod tests {
     fn retry_does_not_extend_the_total_wait() {
         let left = |method: &str, params: Value| {
             let mut params: Params = serde_json::from_value(params).unwrap();
-            reduce_timeout(method, &mut params, Duration::from_secs(20));
+            subtract_elapsed_from_timeout(method, &mut params, Duration::from_secs(20));
             json!(params)
         };
         let exec = |wait_s: Value| json!(["x", {"params": {"wait_s": 60}, "wait_s": wait_s}]);
@@ -336,8 +337,8 @@ mod tests {
 
     #[test]
     fn lost_job_wait_returns_false() {
-        assert_eq!(lost_call_response("job_wait", true).ok(), Some(json!(false)));
-        let error = lost_call_response("job_exec", true).expect_err("it may have begun");
+        assert_eq!(connection_lost_response("job_wait", true).ok(), Some(json!(false)));
+        let error = connection_lost_response("job_exec", true).expect_err("it may have begun");
         assert!(error.code == ErrorCode::OutcomeUnknown && error.retryable);
     }
 }

@@ -4,7 +4,7 @@
 use super::rpc_methods::arguments::RpcArguments;
 use crate::engine::Engine;
 use crate::pipeline::job_environment::JobNonceAndLiveJob;
-use crate::pipeline::job_function;
+use crate::pipeline::job_function_runner;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::job_call_validation::check_params;
@@ -45,14 +45,15 @@ pub async fn run_what_happened_locally(
     };
     let applied = state.applied;
     let as_of = state.wall;
-    engine.auth.audit_record_read(
+    engine.auth.audit_job_record_read(
         &user,
         &crate::pipeline::submit::format_request_source(call.source),
         JOB,
     );
     let facts = JobNonceAndLiveJob { nonce: String::new(), live: None };
     let plan =
-        job_function::run_job_function(engine, job, &user, &given, state, facts, false).await;
+        job_function_runner::run_job_function(engine, job, &user, &given, state, facts, false)
+            .await;
     let mut result = ResultObject::finished("", plan.outcome, plan.error.as_deref());
     result.result_output = plan.output.map(Arc::unwrap_or_clone);
     result.result_warnings = plan.warnings;

@@ -2,9 +2,9 @@
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
 use crate::background::file_replication::fetch::{
-    self, ChunkRoute, FILE_ROUTE, FileStoreError, IMAGE_ROUTE,
+    self, FILE_ROUTE, FileChunkEndpoint, FileReplicationError, IMAGE_ROUTE,
 };
-use crate::background::file_replication::{majority, with_file_store};
+use crate::background::file_replication::{upload_replication, with_file_store};
 use crate::cluster::peer::PeerId;
 use crate::engine::Engine;
 use bytes::Bytes;
@@ -22,8 +22,8 @@ pub(super) async fn route_request(
             serve_chunk(&engine, IMAGE_ROUTE, digest, at).await
         }
         (&Method::GET, ["file", digest, at]) => serve_chunk(&engine, FILE_ROUTE, digest, at).await,
-        (&Method::POST, ["file-store"]) => store(engine, from, body).await,
-        (&Method::POST, ["file-copy"]) => make_copy(&engine, body).await,
+        (&Method::POST, ["file-store"]) => fetch_uploaded_file(engine, from, body).await,
+        (&Method::POST, ["file-copy"]) => sync_changed_file(&engine, body).await,
         (&Method::GET, ["has-all-files"]) => has_all_files(&engine).await,
         (&Method::GET, ["plugin-user", plugin]) => {
             let user = crate::pipeline::plugin_command::plugin_user(&engine, plugin);
@@ -33,7 +33,12 @@ pub(super) async fn route_request(
     }
 }
 
-async fn serve_chunk(engine: &Engine, route: ChunkRoute, digest: &str, at: &str) -> PeerResponse {
+async fn serve_chunk(
+    engine: &Engine,
+    route: FileChunkEndpoint,
+    digest: &str,
+    at: &str,
+) -> PeerResponse {
     let digest = digest.to_owned();
     let at = at.parse().unwrap_or(u64::MAX);
     let bytes = route.chunk_bytes as u64;
@@ -44,13 +49,13 @@ async fn serve_chunk(engine: &Engine, route: ChunkRoute, digest: &str, at: &str)
 }
 
 /// Fetches a file that is being uploaded to the asking member.
-async fn store(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
+async fn fetch_uploaded_file(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(content) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    match fetch::ensure_stored(&engine, content, FILE_ROUTE, Some(from.raft_id)).await {
+    match fetch::fetch_file_if_missing(&engine, content, FILE_ROUTE, Some(from.raft_id)).await {
         Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
-        Err(error @ FileStoreError::DiskFull) => {
+        Err(error @ FileReplicationError::DiskFull) => {
             plain_response(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
         Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -61,10 +66,10 @@ async fn has_all_files(engine: &Engine) -> PeerResponse {
     plain_response(StatusCode::OK, fetch::has_all_files(engine).await.to_string())
 }
 
-async fn make_copy(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
+async fn sync_changed_file(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
     let Ok(request) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    majority::make_copy(engine, &request).await;
+    upload_replication::sync_path_after_job(engine, &request).await;
     plain_response(StatusCode::OK, Bytes::new())
 }

@@ -9,8 +9,8 @@ use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerId, PeerMessageHandler};
 use crate::cluster::stop_notice::PeerShutdownNotice;
 use crate::cluster::{
-    ClusterHandle, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT, FRAME_STOP_REASON,
-    HistoryRangesReport, MemberProgressReport, open_snapshot_files,
+    ClusterHandle, DurableHistoryRangesReport, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT,
+    FRAME_STOP_REASON, MemberProgressReport, open_snapshot_files,
 };
 use crate::engine::Engine;
 use crate::service::forward_to_master::ForwardedCall;
@@ -34,7 +34,7 @@ use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{CHUNK_BYTES, snapshot_path};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, RequestSource, RpcCallContext, WebSocketLoginValidity,
+    AuthMethod, AuthenticatedCaller, LoginSourceAddress, RpcCallContext, WebSocketLoginValidity,
 };
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::blobs::job_references::{JobsReferencingBlob, TEXT_BYTES_MAX};
@@ -75,10 +75,10 @@ impl PeerMessageHandler for PeerHandler {
                 Some(report) => self.cluster.store_member_report(from, report),
                 None => tracing::warn!(from, "a node's report cannot be read"),
             },
-            FRAME_HISTORIES => match HistoryRangesReport::decode(&frame) {
+            FRAME_HISTORIES => match DurableHistoryRangesReport::decode(&frame) {
                 // Ignore a former leader, whose information may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
-                Some(HistoryRangesReport(held)) => {
+                Some(DurableHistoryRangesReport(held)) => {
                     drop(self.raft.send(RaftThreadMessage::DurableRanges(held)))
                 }
                 None => {
@@ -160,7 +160,7 @@ async fn route_peer_request(
             plain_response(StatusCode::OK, piece.unwrap_or_default())
         }
         (&Method::POST, ["life"]) if engine.cluster.is_following(from.raft_id) => {
-            let life = crate::pipeline::daemon_restart_request::describe_and_restart_if_named(
+            let life = crate::pipeline::daemon_restart_request::query_or_restart_local_daemon(
                 &engine,
                 &String::from_utf8_lossy(&body),
             );
@@ -169,7 +169,8 @@ async fn route_peer_request(
         // Released versions send image requests to this path, so its name stays.
         (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
         (&Method::GET, ["database-statuses", known]) => {
-            let statuses = engine.database_statuses.poll_local(known.parse().unwrap_or(0)).await;
+            let statuses =
+                engine.database_statuses.long_poll_local_statuses(known.parse().unwrap_or(0)).await;
             plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
         }
         (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
@@ -189,7 +190,7 @@ async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> Peer
     let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
         return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
     };
-    let answer = crate::pipeline::database_requests::answer_query(engine, request).await;
+    let answer = crate::pipeline::database_requests::run_local_volume_query(engine, request).await;
     plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 
@@ -237,7 +238,7 @@ async fn run_forwarded_call(
     let call = RpcCallContext {
         caller,
         facts: Arc::new(facts),
-        source: source.map_or(RequestSource::Unix, RequestSource::Address),
+        source: source.map_or(LoginSourceAddress::Unix, LoginSourceAddress::Address),
         stop,
     };
     crate::service::rpc_methods::dispatch_call(engine.clone(), call, &method, params).await
@@ -291,7 +292,7 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
 /// Returns whether a snapshot file that is about to be sent is corrupt. If the newest snapshot is
 /// corrupt, also requests a new snapshot. An idle cluster would otherwise keep offering the corrupt
 /// file.
-async fn detect_damage_request_snapshot(engine: &Engine, index: u64) -> bool {
+async fn retake_snapshot_if_corrupt(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
         (
@@ -310,7 +311,7 @@ async fn detect_damage_request_snapshot(engine: &Engine, index: u64) -> bool {
 /// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
 /// periodically, and retrying on every request would fill the disk.
 fn may_trigger_snapshot(missing: &LastRetryFailureTime) -> bool {
-    missing.since_failure().is_none()
+    missing.time_since_failure().is_none()
 }
 
 /// Serves a chunk of a snapshot file. The file is immutable once it has its final name.
@@ -318,7 +319,7 @@ async fn serve_snapshot_chunk(engine: &Engine, index: &str, at: &str) -> PeerRes
     let (Ok(index), Ok(at)) = (index.parse::<u64>(), at.parse::<u64>()) else {
         return error_response(StatusCode::BAD_REQUEST, "index and offset are numbers");
     };
-    if at == 0 && detect_damage_request_snapshot(engine, index).await {
+    if at == 0 && retake_snapshot_if_corrupt(engine, index).await {
         return error_response(StatusCode::NOT_FOUND, "that snapshot is damaged here");
     }
     let path = engine.data.join(snapshot_path(SNAPSHOT_FOLDER, index));
@@ -389,10 +390,10 @@ async fn replicate_command_output(
     let (Some(refs), true) = (text.map(JobsReferencingBlob::parse), is_digest(digest)) else {
         return error_response(StatusCode::BAD_REQUEST, "an output has a digest and jobs");
     };
-    if !are_jobs_known(engine, &refs).await {
+    if !referencing_jobs_exist(engine, &refs).await {
         return error_response(StatusCode::CONFLICT, "these jobs are not known here");
     }
-    match replicate::fetch_blob(engine, from.raft_id, digest, refs).await {
+    match replicate::fetch_and_store_blob(engine, from.raft_id, digest, refs).await {
         Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
         Err(error) => {
             let why = tiebeam_proto::report::chain(&error);
@@ -405,13 +406,13 @@ async fn replicate_command_output(
 /// Whether the jobs that reference a stored command output exist. The output of a nonexistent job
 /// would never be deleted. The requesting node may have applied more entries than this node, so
 /// catch up to the commit index before refusing.
-async fn are_jobs_known(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
-    if replicate::are_all_ref_ids_assigned(&engine.applied.state(), refs) {
+async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
+    if replicate::are_referencing_jobs_known(&engine.applied.state(), refs) {
         return true;
     }
     let Ok(index) = engine.proposer.read_index().await else { return false };
     engine.applied.wait_for_index(index).await;
-    replicate::are_all_ref_ids_assigned(&engine.applied.state(), refs)
+    replicate::are_referencing_jobs_known(&engine.applied.state(), refs)
 }
 
 /// Serves this node's diagnostic data for the cluster's support archive.

@@ -32,7 +32,7 @@ pub struct AppliedStatePublisher {
     listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     job_waiters: Mutex<HashMap<u64, Vec<oneshot::Sender<()>>>>,
     command_waiters: Mutex<CommandWaiters>,
-    events: Mutex<EventBuffer>,
+    events: Mutex<ClusterEventBuffer>,
     newest_event: watch::Sender<(u64, u32)>,
 }
 
@@ -40,7 +40,7 @@ type CommandWaiters = BTreeMap<(u64, String), Vec<oneshot::Sender<()>>>;
 
 /// The newest events.
 #[derive(Default)]
-struct EventBuffer {
+struct ClusterEventBuffer {
     list: VecDeque<Event>,
     /// Events up to this cursor were dropped, or were never produced on this node.
     dropped_to: (u64, u32),
@@ -48,7 +48,7 @@ struct EventBuffer {
 
 /// A page of the retained events.
 #[derive(Clone, Debug, PartialEq)]
-pub struct EventPage {
+pub struct ClusterEventPage {
     /// Set if events between the requested cursor and the first event of this page were dropped.
     pub gap: Option<((u64, u32), (u64, u32))>,
     /// The events, oldest first.
@@ -106,7 +106,10 @@ impl AppliedStatePublisher {
             listener: OnceLock::new(),
             job_waiters: Mutex::default(),
             command_waiters: Mutex::default(),
-            events: Mutex::new(EventBuffer { dropped_to: (applied, 0), ..EventBuffer::default() }),
+            events: Mutex::new(ClusterEventBuffer {
+                dropped_to: (applied, 0),
+                ..ClusterEventBuffer::default()
+            }),
             newest_event: watch::Sender::new((applied, 0)),
         }
     }
@@ -307,7 +310,8 @@ impl AppliedStatePublisher {
     /// Clears the events after a snapshot at `applied` was installed. Subscribers with older
     /// cursors see a gap.
     pub fn reset_events(&self, applied: u64) {
-        *lock(&self.events) = EventBuffer { dropped_to: (applied, 0), ..EventBuffer::default() };
+        *lock(&self.events) =
+            ClusterEventBuffer { dropped_to: (applied, 0), ..ClusterEventBuffer::default() };
         self.newest_event.send_replace((applied, 0));
     }
 
@@ -322,13 +326,13 @@ impl AppliedStatePublisher {
     }
 
     /// At most `limit` events after `cursor`.
-    pub fn events_after(&self, cursor: (u64, u32), limit: usize) -> EventPage {
+    pub fn events_after(&self, cursor: (u64, u32), limit: usize) -> ClusterEventPage {
         let events = lock(&self.events);
         let at = events.list.partition_point(|event| event.cursor <= cursor);
         let page = events.list.iter().skip(at).take(limit).cloned().collect();
         let oldest = events.list.front().map_or(events.dropped_to, |event| event.cursor);
         let gap = (cursor < events.dropped_to).then_some((cursor, oldest));
-        EventPage { gap, events: page }
+        ClusterEventPage { gap, events: page }
     }
 }
 

@@ -8,10 +8,10 @@
 use super::raft_thread::RaftThreadMessage;
 use super::replica_threads::RaftReplicaError;
 use super::snapshotter::Snapshotter;
-use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally, exit_on_panic};
+use super::{ApplyThreadMessage, CommittedEntryBatch, ProposalWaiter, exit_fatally, exit_on_panic};
 use crate::state::applied_state::AppliedStatePublisher;
-use crate::state::metrics::{Metrics, OutcomeLabel};
-use crate::state::proposer::{ClusterTimeElapsedCounter, ProposalResult, ProposeError};
+use crate::state::metrics::{JobOutcomeMetricLabel, NodeMetrics};
+use crate::state::proposer::{ClusterClockDeltaTracker, ProposalResult, ProposeError};
 use crate::state::raft_role::RaftLeadershipView;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,24 +31,24 @@ use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::{oneshot, watch};
 
 /// The apply thread's State and the receivers of its effects.
-pub struct Applier {
+pub struct RaftEntryApplier {
     /// This node's id.
     pub own: u32,
     /// The State, which only this thread modifies.
     pub state: State,
     pub applied: Arc<AppliedStatePublisher>,
     pub history: HistoryWriterHandle,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<NodeMetrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
-    pub elapsed: Arc<ClusterTimeElapsedCounter>,
+    pub elapsed: Arc<ClusterClockDeltaTracker>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
     pub role: watch::Receiver<RaftLeadershipView>,
 }
 
 #[derive(Default)]
-struct BatchEffects {
+struct AppliedBatchEffects {
     responses: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
     events: Vec<Event>,
     ended_jobs: Vec<u64>,
@@ -58,7 +58,7 @@ struct BatchEffects {
     conf: Vec<(u64, bool)>,
 }
 
-impl Applier {
+impl RaftEntryApplier {
     /// Processes the queue until the raft thread exits.
     pub fn run_apply_loop(
         mut self,
@@ -102,7 +102,7 @@ impl Applier {
         }
         self.history.set_retention_floor(state.chain.floor_index);
         self.history.hide_read_jobs_below(state.chain.reads_below);
-        self.history.set_second_chain_start(state.chain.proof.first, state.chain.proof.begin);
+        self.history.set_digest_chain_start(state.chain.proof.first, state.chain.proof.begin);
         // Discard the locally measured elapsed time, because the entries in the snapshot have
         // already advanced the cluster clock.
         self.elapsed.take_elapsed_us();
@@ -121,11 +121,11 @@ impl Applier {
     }
 
     /// Applies a batch. Returns the index of each membership change and whether it was accepted.
-    fn apply_batch(&mut self, batch: ApplyBatch) -> Vec<(u64, bool)> {
-        let mut batch_out = BatchEffects::default();
+    fn apply_batch(&mut self, batch: CommittedEntryBatch) -> Vec<(u64, bool)> {
+        let mut batch_out = AppliedBatchEffects::default();
         let mut waiters: VecDeque<ProposalWaiter> = batch.waiters.into();
         for entry in &batch.entries {
-            let waiter = take_waiter(&mut waiters, entry, &mut batch_out);
+            let waiter = take_waiter_for_entry(&mut waiters, entry, &mut batch_out);
             // Name the index in the error, because `tiebeamd recover --skip-entry` needs it.
             exit_on_panic(
                 || format!("entry {} cannot be applied", entry.index),
@@ -158,7 +158,7 @@ impl Applier {
         &mut self,
         entry: &RaftLogEntry,
         waiter: Option<ProposalWaiter>,
-        batch_out: &mut BatchEffects,
+        batch_out: &mut AppliedBatchEffects,
     ) {
         let decoded;
         let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
@@ -229,18 +229,18 @@ impl Applier {
     fn count_job_outcome(&self, record: u64, outcome: Option<Outcome>) {
         let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
         if let Some(outcome) = outcome.filter(|_| is_new) {
-            let label = OutcomeLabel { outcome: outcome.name() };
+            let label = JobOutcomeMetricLabel { outcome: outcome.name() };
             self.metrics.jobs.get_or_create(&label).inc();
         }
     }
 
-    fn handle_effect(&mut self, effect: RaftApplyEffect, batch_out: &mut BatchEffects) {
+    fn handle_effect(&mut self, effect: RaftApplyEffect, batch_out: &mut AppliedBatchEffects) {
         match effect {
             RaftApplyEffect::Archive(archived, record) => {
                 // Tell the history where the second hash chain (over record digests) starts, before
                 // that chain's first record becomes visible.
                 let proof = self.state.chain.proof;
-                self.history.set_second_chain_start(proof.first, proof.begin);
+                self.history.set_digest_chain_start(proof.first, proof.begin);
                 let taken = match record {
                     Some(record) => {
                         self.count_job_outcome(archived.link.index, record.outcome);
@@ -254,7 +254,7 @@ impl Applier {
             }
             RaftApplyEffect::Revision(_) | RaftApplyEffect::Due => batch_out.due = true,
             RaftApplyEffect::Event(event) => {
-                collect_ended_work(&event, batch_out);
+                collect_ended_job_or_command(&event, batch_out);
                 batch_out.events.push(event);
             }
         }
@@ -281,7 +281,7 @@ fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
 }
 
 /// Collects the job or command that the event reports as ended, so that its waiters are woken.
-fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
+fn collect_ended_job_or_command(event: &Event, batch_out: &mut AppliedBatchEffects) {
     match &event.body {
         ClusterEventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
             batch_out.ended_jobs.extend(live_job::parse_job_id(job).map(|(_, sequence)| sequence));
@@ -301,10 +301,10 @@ fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
 
 /// Removes and returns the waiter for this entry. Waiters whose proposals were overwritten in
 /// another term get `NotMaster`, because those proposals never took effect.
-fn take_waiter(
+fn take_waiter_for_entry(
     waiters: &mut VecDeque<ProposalWaiter>,
     entry: &RaftLogEntry,
-    batch_out: &mut BatchEffects,
+    batch_out: &mut AppliedBatchEffects,
 ) -> Option<ProposalWaiter> {
     while waiters.front().is_some_and(|waiter| waiter.index <= entry.index) {
         let waiter = waiters.pop_front()?;
@@ -324,16 +324,20 @@ mod tests {
     use tiebeam_core::raft_proposal::{Body, ScheduleJobProposal};
     use tiebeam_proto::time::Time;
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
-    use tiebeam_replica::snapshot::{list_indices, snapshot_path};
+    use tiebeam_replica::snapshot::{list_snapshot_indices, snapshot_path};
     use tiebeamd_store::history::fixture::ScratchFolder;
-    use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+    use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
 
-    fn applier(folder: &ScratchFolder, history: HistoryWriterHandle, state: State) -> Applier {
+    fn applier(
+        folder: &ScratchFolder,
+        history: HistoryWriterHandle,
+        state: State,
+    ) -> RaftEntryApplier {
         let data = folder.path().to_owned();
-        let metrics = Arc::<Metrics>::default();
+        let metrics = Arc::<NodeMetrics>::default();
         let (raft, _) = std::sync::mpsc::channel();
         let chain = (state.chain, 0);
-        Applier {
+        RaftEntryApplier {
             own: 11,
             applied: Arc::new(AppliedStatePublisher::new(state.clone())),
             state,
@@ -355,9 +359,9 @@ mod tests {
             std::fs::write(path, "fetched").unwrap();
         }
         let history =
-            RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install_snapshot(state);
-        let left = list_indices(
+        let left = list_snapshot_indices(
             &mut crate::local::raft_disk::FilesystemRaftDisk::new(folder.path()),
             SNAPSHOT_FOLDER,
         );
@@ -381,11 +385,13 @@ mod tests {
         let entries: Vec<RaftLogEntry> = payloads.zip(state.applied + 1..).map(entry).collect();
         let counted = || {
             let history =
-                RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+                RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None))
+                    .unwrap();
             let mut applier = applier(&folder, history.handle.clone(), state.clone());
-            applier.apply_batch(ApplyBatch { entries: entries.clone(), waiters: Vec::new() });
+            applier
+                .apply_batch(CommittedEntryBatch { entries: entries.clone(), waiters: Vec::new() });
             history.stop().unwrap();
-            let label = OutcomeLabel { outcome: Outcome::Ok.name() };
+            let label = JobOutcomeMetricLabel { outcome: Outcome::Ok.name() };
             applier.metrics.jobs.get_or_create(&label).get()
         };
         assert_eq!((counted(), counted()), (3, 0));
@@ -405,7 +411,7 @@ mod tests {
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         let folder = ScratchFolder::new();
         let history =
-            RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         let mut applier = applier(&folder, history.handle.clone(), state.clone());
         let mut waiter = applier.applied.wait_for_command_end(1, "run-n11");
         assert!(waiter.try_recv().is_err(), "it runs");

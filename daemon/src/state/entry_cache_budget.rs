@@ -64,7 +64,7 @@ impl RaftEntryCacheBudget {
     /// Returns the index up to which log entries can be evicted from memory once a snapshot covers
     /// `index`. The result is never above `floor`, because later entries are evicted only by the
     /// limits on their count and size, regardless of snapshots.
-    pub fn max_index_evictable_by_snapshot(&self, index: u64) -> u64 {
+    pub fn clamp_to_eviction_floor(&self, index: u64) -> u64 {
         index.min(self.floor)
     }
 

@@ -14,7 +14,7 @@ const JOBS_MAX: usize = 1_000;
 const UPDATES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProgressUpdate {
+pub struct JobProgressUpdate {
     /// The job's id.
     pub job: String,
     pub user: String,
@@ -24,7 +24,7 @@ pub struct ProgressUpdate {
     pub text: String,
 }
 
-impl ProgressUpdate {
+impl JobProgressUpdate {
     /// Formats the update as the JSON event that subscribers receive.
     pub fn to_json(&self) -> Value {
         json!({"kind": "progress", "job": self.job, "percent": self.percent, "text": self.text})
@@ -40,7 +40,7 @@ pub struct JobProgressTracker {
 #[derive(Default)]
 struct RecentJobProgress {
     last: HashMap<String, (u8, String)>,
-    updates: VecDeque<ProgressUpdate>,
+    updates: VecDeque<JobProgressUpdate>,
 }
 
 impl JobProgressTracker {
@@ -49,8 +49,8 @@ impl JobProgressTracker {
     }
 
     /// Records a progress update.
-    pub fn record_update(&self, update: ProgressUpdate) {
-        let update = ProgressUpdate { percent: update.percent.min(100), ..update };
+    pub fn record_update(&self, update: JobProgressUpdate) {
+        let update = JobProgressUpdate { percent: update.percent.min(100), ..update };
         let mut progress_log = self.lock_progress_log();
         if progress_log.last.len() >= JOBS_MAX {
             progress_log.last.clear();
@@ -81,7 +81,7 @@ impl JobProgressTracker {
 
     /// Returns the retained updates that a subscriber has not seen, given that it has seen
     /// `consumed` updates. Also returns the current total count.
-    pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
+    pub fn updates_after(&self, consumed: u64) -> (Vec<JobProgressUpdate>, u64) {
         let progress_log = self.lock_progress_log();
         let count = self.updates_so_far();
         let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
@@ -94,8 +94,8 @@ impl JobProgressTracker {
 mod tests {
     use super::*;
 
-    fn update(job: &str, percent: u8) -> ProgressUpdate {
-        ProgressUpdate {
+    fn update(job: &str, percent: u8) -> JobProgressUpdate {
+        JobProgressUpdate {
             job: job.to_owned(),
             user: "admin".to_owned(),
             percent,

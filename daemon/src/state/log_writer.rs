@@ -4,7 +4,7 @@
 
 use super::raft_thread::RaftThreadMessage;
 use crate::local::raft_disk::FilesystemRaftDisk;
-use crate::state::metrics::Metrics;
+use crate::state::metrics::NodeMetrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
@@ -33,7 +33,7 @@ pub fn run_writer_loop(
     mut log: RaftLogWriter<FilesystemRaftDisk>,
     queue: &Receiver<LogWriterMessage>,
     raft: &Sender<RaftThreadMessage>,
-    metrics: &Arc<Metrics>,
+    metrics: &Arc<NodeMetrics>,
 ) {
     let mut more_to_prepare = true;
     loop {

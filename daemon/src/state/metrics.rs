@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 /// The label for counting jobs by outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct OutcomeLabel {
+pub struct JobOutcomeMetricLabel {
     pub outcome: &'static str,
 }
 
 /// All metrics of this node.
 #[derive(Default)]
-pub struct Metrics {
+pub struct NodeMetrics {
     /// Jobs archived on this node, by outcome.
-    pub jobs: Family<OutcomeLabel, Counter>,
+    pub jobs: Family<JobOutcomeMetricLabel, Counter>,
     /// Unrecorded (volatile) reads: read jobs that left no history record.
     pub volatile_reads: Counter,
     /// Job plans that were recomputed because the configuration that they had read changed.
@@ -31,7 +31,7 @@ pub struct Metrics {
     pub log_syncs: AtomicU64,
     /// Batches written to the raft log.
     pub log_groups: AtomicU64,
-    pub log_held_back: CompactionBacklog,
+    pub log_held_back: LogCompactionBacklog,
     /// The start of the current stall of the log's disk, if any.
     pub log_stalls: ConditionDurationMetric,
     /// Whether disk space is low. No spare log segment is prepared while it is.
@@ -50,12 +50,12 @@ pub struct Metrics {
 /// Counts the log entries that cannot be compacted until a majority has the entries' history
 /// records on disk.
 #[derive(Default)]
-pub struct CompactionBacklog {
+pub struct LogCompactionBacklog {
     entries: AtomicU64,
     waits: ConditionDurationMetric,
 }
 
-impl CompactionBacklog {
+impl LogCompactionBacklog {
     /// Sets the number of raft log entries whose compaction is blocked.
     pub fn set_blocked_entries(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl CompactionBacklog {
     }
 
     /// The time for which compaction of log entries has been blocked without interruption.
-    pub fn wait_time(&self) -> Option<Duration> {
+    pub fn blocked_duration(&self) -> Option<Duration> {
         self.waits.active_for()
     }
 }
@@ -102,7 +102,7 @@ impl LastRetryFailureTime {
     }
 
     /// The time since the last attempt, if it failed.
-    pub fn since_failure(&self) -> Option<Duration> {
+    pub fn time_since_failure(&self) -> Option<Duration> {
         let tried = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tried.map(|tried| tried.elapsed())
     }

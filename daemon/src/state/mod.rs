@@ -50,7 +50,7 @@ pub struct ProposalWaiter {
 }
 
 /// Committed entries to apply, and their waiters. Both are ordered by index.
-pub struct ApplyBatch {
+pub struct CommittedEntryBatch {
     pub entries: Vec<RaftLogEntry>,
     pub waiters: Vec<ProposalWaiter>,
 }
@@ -58,7 +58,7 @@ pub struct ApplyBatch {
 /// A message to the apply thread.
 pub enum ApplyThreadMessage {
     /// Apply these entries.
-    Batch(ApplyBatch),
+    Batch(CommittedEntryBatch),
     /// Replace State with this snapshot.
     Install(Box<State>),
     /// Take a snapshot now.

@@ -87,7 +87,7 @@ pub fn to_conf_change(change: &MemberChange) -> RaftMemberChange {
 /// Each entry carries the time since its proposer's previous entry. Time that another master's
 /// entries have already added must not be added again.
 #[derive(Debug)]
-pub struct ClusterTimeElapsedCounter {
+pub struct ClusterClockDeltaTracker {
     started: Instant,
     last_us: AtomicU64,
     /// The elapsed time that rejected proposals would have added to the cluster clock. The next
@@ -95,9 +95,9 @@ pub struct ClusterTimeElapsedCounter {
     refunded_us: AtomicU64,
 }
 
-impl Default for ClusterTimeElapsedCounter {
-    fn default() -> ClusterTimeElapsedCounter {
-        ClusterTimeElapsedCounter {
+impl Default for ClusterClockDeltaTracker {
+    fn default() -> ClusterClockDeltaTracker {
+        ClusterClockDeltaTracker {
             started: Instant::now(),
             last_us: AtomicU64::new(0),
             refunded_us: AtomicU64::new(0),
@@ -105,7 +105,7 @@ impl Default for ClusterTimeElapsedCounter {
     }
 }
 
-impl ClusterTimeElapsedCounter {
+impl ClusterClockDeltaTracker {
     /// Returns the elapsed microseconds that no proposal has added to cluster time yet, and resets
     /// that count to zero.
     pub fn take_elapsed_us(&self) -> u64 {
@@ -144,7 +144,7 @@ pub trait RaftRequestSink: Send + Sync {
 pub struct Proposer {
     inbox: Box<dyn RaftRequestSink>,
     node: u32,
-    stamp: Arc<ClusterTimeElapsedCounter>,
+    stamp: Arc<ClusterClockDeltaTracker>,
     in_flight: Arc<AtomicU64>,
 }
 
@@ -164,7 +164,7 @@ impl Proposer {
         inbox: Box<dyn RaftRequestSink>,
         node: u32,
         in_flight: Arc<AtomicU64>,
-        stamp: Arc<ClusterTimeElapsedCounter>,
+        stamp: Arc<ClusterClockDeltaTracker>,
     ) -> Proposer {
         Proposer { inbox, node, stamp, in_flight }
     }
@@ -262,7 +262,7 @@ mod tests {
 
     #[tokio::test]
     async fn elapsed_time_of_a_rejected_proposal_carries_over() {
-        let stamp = Arc::new(ClusterTimeElapsedCounter::default());
+        let stamp = Arc::new(ClusterClockDeltaTracker::default());
         let proposer = Proposer::new(Box::new(FullInbox), 11, Arc::default(), stamp.clone());
         std::thread::sleep(Duration::from_millis(100));
         let refused = proposer.propose(Body::Audit(Vec::new())).await;

@@ -12,8 +12,8 @@ mod tests;
 use super::entry_cache_budget::{RaftEntryCacheBudget, is_sole_member};
 use super::log_writer::LogWriterMessage;
 use super::proposal_queue::ProposalQueue;
-use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally};
-use crate::state::metrics::Metrics;
+use super::{ApplyThreadMessage, CommittedEntryBatch, ProposalWaiter, exit_fatally};
+use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{LocalRaftRequest, PendingProposal, ProposalResult, ProposeError};
 use crate::state::raft_role::RaftLeadershipView;
 use bytes::Bytes;
@@ -27,7 +27,9 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::compaction::{CompactionPlanner, DurableHistoryRange, SnapshotPosition};
+use tiebeam_replica::compaction::{
+    DurableHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
+};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::{
     self as replica, OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput,
@@ -158,10 +160,10 @@ pub struct RaftThreadOptions {
     /// Index before the first entry of the log.
     pub floor: u64,
     /// The newest snapshot at startup.
-    pub snapshot: SnapshotPosition,
+    pub snapshot: SnapshotCompactionPoint,
     /// Whether this node is the only member.
     pub alone: bool,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<NodeMetrics>,
     /// The queue of pending proposals.
     pub proposals: Arc<ProposalQueue>,
     /// The applied index. The apply thread updates this value without waking the raft thread.
@@ -193,8 +195,8 @@ pub struct RaftThread {
     /// carries the index first.
     commit_send_at: Option<Instant>,
     entry_cache: RaftEntryCacheBudget,
-    compaction: CompactionPlanner,
-    metrics: Arc<Metrics>,
+    compaction: RaftLogCompactionPlanner,
+    metrics: Arc<NodeMetrics>,
     /// The leader's snapshot message, withheld while its snapshot is being downloaded.
     offer: Option<PendingSnapshotOffer>,
     /// The term for which a leader last transferred leadership to this node.
@@ -234,7 +236,7 @@ impl RaftThread {
             reported_applied: 0,
             commit_send_at: None,
             entry_cache: RaftEntryCacheBudget::new(options.snapshot.index, options.alone),
-            compaction: CompactionPlanner::new(own, options.floor, options.snapshot),
+            compaction: RaftLogCompactionPlanner::new(own, options.floor, options.snapshot),
             metrics: options.metrics,
             offer: None,
             transfer_term: None,
@@ -374,11 +376,12 @@ impl RaftThread {
                     membership,
                     manifest,
                 });
-                self.compaction.on_snapshot_taken(SnapshotPosition { index: mark.index, record });
+                self.compaction
+                    .on_snapshot_taken(SnapshotCompactionPoint { index: mark.index, record });
                 return self.compact_log();
             }
             RaftThreadMessage::DurableRanges(held) => {
-                self.compaction.on_durable_ranges(held);
+                self.compaction.set_durable_history_ranges(held);
                 return self.compact_log();
             }
             RaftThreadMessage::Message { from, bytes } => return self.on_peer_message(from, bytes),
@@ -431,14 +434,18 @@ impl RaftThread {
     /// Drops the log prefix that neither a snapshot nor a member's history needs.
     fn compact_log(&mut self) {
         let voters = self.node.status().membership.voters;
-        if let Some(SnapshotPosition { index, .. }) = self.compaction.next_target(&voters) {
+        if let Some(SnapshotCompactionPoint { index, .. }) =
+            self.compaction.take_compaction_target(&voters)
+        {
             self.node.receive_input(RaftNodeInput::Compact {
-                index: self.entry_cache.max_index_evictable_by_snapshot(index),
+                index: self.entry_cache.clamp_to_eviction_floor(index),
             });
             // The send fails only when the node is stopping.
             let _ = self.to_log.send(LogWriterMessage::Compact(index));
         }
-        self.metrics.log_held_back.set_blocked_entries(self.compaction.blocked_entry_count());
+        self.metrics
+            .log_held_back
+            .set_blocked_entries(self.compaction.entries_awaiting_history_quorum());
     }
 
     /// Passes a peer's message to the raft node. If the message offers a snapshot that this node
@@ -473,7 +480,7 @@ impl RaftThread {
             leader,
             was_transferred: was_handed,
         });
-        self.fail_stalled_waiters();
+        self.fail_proposals_if_log_stalled();
     }
 
     fn needs_offered_snapshot(&self, offer: &PendingSnapshotOffer) -> bool {
@@ -507,8 +514,9 @@ impl RaftThread {
                 let later = self.waiters.split_off(&(last + 1, 0));
                 let waiters = std::mem::replace(&mut self.waiters, later);
                 let waiters = waiters.into_values().collect();
-                let _ =
-                    self.to_apply.send(ApplyThreadMessage::Batch(ApplyBatch { entries, waiters }));
+                let _ = self
+                    .to_apply
+                    .send(ApplyThreadMessage::Batch(CommittedEntryBatch { entries, waiters }));
             }
             RaftNodeOutput::ReadReady { ticket, index } => {
                 if let Some(reply) = self.reads.remove(&ticket) {
@@ -524,7 +532,7 @@ impl RaftThread {
             RaftNodeOutput::LogStalled(stalls) => {
                 tracing::warn!(stalls, "whether the disk under the log does not answer");
                 self.metrics.log_stalls.set_active(stalls);
-                self.fail_stalled_waiters();
+                self.fail_proposals_if_log_stalled();
             }
             RaftNodeOutput::Halted(halt) => {
                 let why = std::io::Error::other(super::halt_reason::halt_message(halt));
@@ -538,11 +546,11 @@ impl RaftThread {
                 tracing::info!(index = mark.index, "this node is far behind: it gets a snapshot");
                 self.install_snapshot(mark);
             }
-            RaftNodeOutput::SnapshotWanted { peer, .. } => self.request_snapshot_for(peer),
+            RaftNodeOutput::SnapshotWanted { peer, .. } => self.request_snapshot_for_peer(peer),
         }
     }
 
-    fn request_snapshot_for(&mut self, peer: u64) {
+    fn request_snapshot_for_peer(&mut self, peer: u64) {
         // Register the member as waiting for a snapshot, so that the log entries after the
         // snapshot are retained. Otherwise, under load, those entries would be gone before
         // the member could use the snapshot.
@@ -550,7 +558,7 @@ impl RaftThread {
         // Request a snapshot only if the last attempt did not fail. A failed snapshot is
         // already retried periodically, and retrying on every heartbeat would fill the
         // disk.
-        if self.metrics.snapshot_missing.since_failure().is_none() {
+        if self.metrics.snapshot_missing.time_since_failure().is_none() {
             let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
         }
     }
@@ -563,7 +571,7 @@ impl RaftThread {
 
     /// Fails all pending proposals with `Unknown` if the log's disk hangs and this node has lost
     /// leadership. No entry is applied during the stall, so the proposals cannot complete.
-    fn fail_stalled_waiters(&mut self) {
+    fn fail_proposals_if_log_stalled(&mut self) {
         if self.role.borrow().leads || self.metrics.log_stalls.active_for().is_none() {
             return;
         }
@@ -592,7 +600,7 @@ impl RaftThread {
 
     fn reject_request(&mut self, ticket: u64, reason: replica::RaftRefusalReason) {
         if let Some(proposed) = self.proposed.remove(&ticket) {
-            let _ = proposed.reply.send(refusal_result(reason));
+            let _ = proposed.reply.send(refusal_to_proposal_result(reason));
         }
         if let Some(reply) = self.reads.remove(&ticket) {
             let error = match reason {
@@ -613,7 +621,7 @@ fn fail_waiters(waiters: BTreeMap<(u64, u64), ProposalWaiter>) {
 
 /// Maps raft's refusal to a result for the proposer. A permanent refusal must not map to a
 /// transient error, or the proposer would retry forever.
-fn refusal_result(reason: replica::RaftRefusalReason) -> ProposalResult {
+fn refusal_to_proposal_result(reason: replica::RaftRefusalReason) -> ProposalResult {
     use replica::RaftRefusalReason as R;
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),

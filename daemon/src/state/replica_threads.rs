@@ -1,6 +1,6 @@
 //! Starts the raft, log and apply threads from a data directory, and stops them.
 
-use super::apply_thread::Applier;
+use super::apply_thread::RaftEntryApplier;
 use super::entry_cache_budget::is_sole_member;
 use super::proposal_queue::ProposalQueue;
 use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadMessage, RaftThreadOptions};
@@ -10,8 +10,8 @@ use crate::local::node_identity::Identity;
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::Settings;
 use crate::state::applied_state::AppliedStatePublisher;
-use crate::state::metrics::Metrics;
-use crate::state::proposer::{ClusterTimeElapsedCounter, LocalRaftRequest, RaftRequestSink};
+use crate::state::metrics::NodeMetrics;
+use crate::state::proposer::{ClusterClockDeltaTracker, LocalRaftRequest, RaftRequestSink};
 use crate::state::raft_role::RaftLeadershipView;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
-use tiebeam_replica::compaction::SnapshotPosition;
+use tiebeam_replica::compaction::SnapshotCompactionPoint;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::raft_log::{RaftLogSettings, RaftLogWriter};
 use tiebeam_replica::raft_node::{self as replica, RaftNode, RaftNodeSettings};
@@ -70,10 +70,10 @@ pub struct RecoveredReplica {
 pub struct RaftReplicaDependencies {
     pub applied: Arc<AppliedStatePublisher>,
     pub history: HistoryWriterHandle,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<NodeMetrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
-    pub stamp: Arc<ClusterTimeElapsedCounter>,
+    pub stamp: Arc<ClusterClockDeltaTracker>,
     /// Sends raft messages to the peers.
     pub outbox: Arc<dyn RaftPeerSender>,
     /// The raft thread's queue, both ends.
@@ -163,8 +163,8 @@ impl RecoveredReplica {
             (self.state.chain, self.log.last_position().index),
         );
         let snapshot =
-            SnapshotPosition { index: self.state.applied, record: self.state.chain.index };
-        let applier = Applier {
+            SnapshotCompactionPoint { index: self.state.applied, record: self.state.chain.index };
+        let applier = RaftEntryApplier {
             own: RaftId(self.raft_id).node(),
             state: self.state,
             applied: wiring.applied,
@@ -209,7 +209,8 @@ impl RecoveredReplica {
 fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaError> {
     let commit = start.hard_state.commit;
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
-    let highest = committed.filter_map(|entry| Proposal::peek_raised_level(&entry.payload)).max();
+    let highest =
+        committed.filter_map(|entry| Proposal::peek_raised_feature_level(&entry.payload)).max();
     match highest.filter(|level| *level > FEATURE_LEVEL) {
         Some(level) => Err(RaftReplicaError::Level(level)),
         None => Ok(()),

@@ -10,7 +10,7 @@
 
 use super::raft_thread::RaftThreadMessage;
 use crate::local::raft_disk::FilesystemRaftDisk;
-use crate::state::metrics::Metrics;
+use crate::state::metrics::NodeMetrics;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,7 +62,7 @@ impl Drop for SnapshotInProgressGuard {
 pub struct Snapshotter {
     data: PathBuf,
     history: HistoryWriterHandle,
-    metrics: Arc<Metrics>,
+    metrics: Arc<NodeMetrics>,
     raft: Sender<RaftThreadMessage>,
     entries: u64,
     bytes: u64,
@@ -85,13 +85,13 @@ impl Snapshotter {
     pub fn new(
         data: PathBuf,
         history: HistoryWriterHandle,
-        metrics: Arc<Metrics>,
+        metrics: Arc<NodeMetrics>,
         raft: Sender<RaftThreadMessage>,
         (chain, last): (HistoryChainEnds, u64),
     ) -> Snapshotter {
-        history.set_second_chain_start(chain.proof.first, chain.proof.begin);
+        history.set_digest_chain_start(chain.proof.first, chain.proof.begin);
         history.drop_segments_below(chain.floor_index);
-        history.prune_below(chain.reads_below);
+        history.prune_read_jobs_below(chain.reads_below);
         let busy = Arc::default();
         Snapshotter {
             data,
@@ -139,7 +139,10 @@ impl Snapshotter {
     pub fn delete_old_snapshots(&self) {
         // A snapshot that is in progress deletes the old snapshots when it finishes.
         let Some(_guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
-        let all = snapshot::list_indices(&mut FilesystemRaftDisk::new(&self.data), SNAPSHOT_FOLDER);
+        let all = snapshot::list_snapshot_indices(
+            &mut FilesystemRaftDisk::new(&self.data),
+            SNAPSHOT_FOLDER,
+        );
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
             // A leftover file only wastes space.
             let _ = std::fs::remove_file(self.data.join(snapshot_path(SNAPSHOT_FOLDER, index)));
@@ -167,7 +170,7 @@ impl Snapshotter {
                     metrics.snapshots.inc();
                     metrics.snapshot_missing.record_attempt(false);
                     history.drop_segments_below(floor);
-                    history.prune_below(reads_below);
+                    history.prune_read_jobs_below(reads_below);
                     // The send fails only during shutdown.
                     let _ = raft.send(RaftThreadMessage::Snapshotted {
                         position: mark,
@@ -217,7 +220,7 @@ fn write_snapshot(
     data: &std::path::Path,
     history: &HistoryWriterHandle,
 ) -> Result<SnapshotMeta, TakeSnapshotError> {
-    history.sync_to(state.chain.index).map_err(TakeSnapshotError::History)?;
+    history.wait_until_durable(state.chain.index).map_err(TakeSnapshotError::History)?;
     let meta = snapshot_meta(state);
     let body = tiebeam_core::state_snapshot::encode(state);
     let disk = FilesystemRaftDisk::new(data);

@@ -4,8 +4,8 @@
 //! file or the new one, also after a power cut. Only a bucket's own directory restricts access.
 
 use crate::crash_point::crash_point;
-use crate::file_store::entries_of;
-use crate::incoming_file::TemporaryPath;
+use crate::file_store::read_dir_ignoring_errors;
+use crate::incoming_file::TempFileGuard;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -19,7 +19,7 @@ const FILE_MODE: u32 = 0o644;
 
 /// Every method blocks. Paths are `BUCKET/PATH`, and must have been validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BucketFolder(PathBuf);
+pub struct BucketCopyDirectory(PathBuf);
 
 /// Removes a file, link or directory, if there is one.
 fn remove_entry(path: &Path) -> io::Result<()> {
@@ -35,7 +35,7 @@ fn is_real_directory(path: &Path) -> bool {
 }
 
 /// Makes `path` a directory with this mode, in place of anything else.
-fn set_directory(path: &Path, mode: u32) -> io::Result<()> {
+fn force_directory_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() && found.permissions().mode() & 0o777 == mode => return Ok(()),
         Ok(found) if found.is_dir() => {}
@@ -44,9 +44,9 @@ fn set_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-impl BucketFolder {
-    pub fn below(files_folder: &Path) -> BucketFolder {
-        BucketFolder(files_folder.join("buckets"))
+impl BucketCopyDirectory {
+    pub fn in_files_folder(files_folder: &Path) -> BucketCopyDirectory {
+        BucketCopyDirectory(files_folder.join("buckets"))
     }
 
     pub fn copy_path(&self, path: &str) -> PathBuf {
@@ -67,29 +67,32 @@ impl BucketFolder {
     ///
     /// # Errors
     /// The folder has files that Tiebeam did not put there, or the disk failed.
-    fn claim(&self) -> io::Result<()> {
+    fn create_if_unused(&self) -> io::Result<()> {
         if is_real_directory(&self.0.join(INCOMING)) {
             return Ok(());
         }
-        if entries_of(&self.0).next().is_some() {
+        if read_dir_ignoring_errors(&self.0).next().is_some() {
             let folder = self.0.display();
             return Err(io::Error::other(format!("{folder} has other files; move them away")));
         }
         crate::durable_file::create_readable_dirs(&self.0)?;
-        set_directory(&self.0.join(INCOMING), 0o700)
+        force_directory_with_mode(&self.0.join(INCOMING), 0o700)
     }
 
     /// Gives each bucket its directory, and removes all other directories.
-    pub fn set_buckets(&self, is_public_by_name: &[(impl AsRef<str>, bool)]) -> io::Result<()> {
+    pub fn reconcile_bucket_directories(
+        &self,
+        is_public_by_name: &[(impl AsRef<str>, bool)],
+    ) -> io::Result<()> {
         if is_public_by_name.is_empty() && !self.0.join(INCOMING).exists() {
             return Ok(());
         }
-        self.claim()?;
+        self.create_if_unused()?;
         for (name, is_public) in is_public_by_name {
             let mode = if *is_public { PUBLIC_MODE } else { PRIVATE_MODE };
-            set_directory(&self.0.join(name.as_ref()), mode)?;
+            force_directory_with_mode(&self.0.join(name.as_ref()), mode)?;
         }
-        for entry in entries_of(&self.0) {
+        for entry in read_dir_ignoring_errors(&self.0) {
             let found = entry.file_name();
             let is_bucket = is_public_by_name.iter().any(|(name, _)| found == name.as_ref());
             if !is_bucket && found != INCOMING {
@@ -101,12 +104,13 @@ impl BucketFolder {
 
     /// Removes the unfinished copies of the last run.
     pub fn remove_incoming_files(&self) -> io::Result<()> {
-        entries_of(&self.0.join(INCOMING)).try_for_each(|entry| remove_entry(&entry.path()))
+        read_dir_ignoring_errors(&self.0.join(INCOMING))
+            .try_for_each(|entry| remove_entry(&entry.path()))
     }
 
     /// Writes a durable copy of `source` that has no place yet.
-    pub fn stage_copy(&self, mut source: File) -> io::Result<TemporaryPath> {
-        let (path, mut copy) = TemporaryPath::create_in(&self.0.join(INCOMING))?;
+    pub fn stage_copy(&self, mut source: File) -> io::Result<TempFileGuard> {
+        let (path, mut copy) = TempFileGuard::create_in(&self.0.join(INCOMING))?;
         io::copy(&mut source, &mut copy)?;
         copy.set_permissions(Permissions::from_mode(FILE_MODE))?;
         copy.sync_all().map(|()| path)
@@ -118,10 +122,10 @@ impl BucketFolder {
     }
 
     /// Moves a staged copy to its place. What is in its way belongs to deleted files.
-    pub fn place_copy(&self, staged: &TemporaryPath, path: &str) -> io::Result<()> {
+    pub fn rename_staged_copy(&self, staged: &TempFileGuard, path: &str) -> io::Result<()> {
         crash_point("file.copy.before");
         let parents = self.parent_directories(path);
-        parents.iter().try_for_each(|parent| set_directory(parent, PUBLIC_MODE))?;
+        parents.iter().try_for_each(|parent| force_directory_with_mode(parent, PUBLIC_MODE))?;
         let target = self.copy_path(path);
         if is_real_directory(&target) {
             fs::remove_dir_all(&target)?;
@@ -144,12 +148,12 @@ impl BucketFolder {
     }
 
     /// Calls `visit` with the path of everything in this bucket that is not a directory.
-    pub fn visit_copies(&self, bucket_or_directory: &str, visit: &mut impl FnMut(&str)) {
-        for entry in entries_of(&self.0.join(bucket_or_directory)) {
+    pub fn for_each_copy(&self, bucket_or_directory: &str, visit: &mut impl FnMut(&str)) {
+        for entry in read_dir_ignoring_errors(&self.0.join(bucket_or_directory)) {
             let Ok(name) = entry.file_name().into_string() else { continue };
             let path = format!("{bucket_or_directory}/{name}");
             match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                true => self.visit_copies(&path, visit),
+                true => self.for_each_copy(&path, visit),
                 false => visit(&path),
             }
         }
@@ -164,10 +168,10 @@ mod tests {
     #[test]
     fn a_folder_with_other_files_is_left_alone() {
         let scratch = ScratchFolder::new();
-        let folder = BucketFolder::below(scratch.path());
+        let folder = BucketCopyDirectory::in_files_folder(scratch.path());
         fs::create_dir_all(folder.copy_path("theirs")).unwrap();
-        assert!(folder.set_buckets(&[("ml", true)]).is_err());
-        folder.set_buckets(&[("ml", true); 0]).unwrap();
+        assert!(folder.reconcile_bucket_directories(&[("ml", true)]).is_err());
+        folder.reconcile_bucket_directories(&[("ml", true); 0]).unwrap();
         assert!(folder.copy_path("theirs").exists());
     }
 
@@ -176,12 +180,12 @@ mod tests {
         let scratch = ScratchFolder::new();
         let source = scratch.path().join("source");
         fs::write(&source, "bytes").unwrap();
-        let folder = BucketFolder::below(scratch.path());
-        folder.set_buckets(&[("ml", false)]).unwrap();
+        let folder = BucketCopyDirectory::in_files_folder(scratch.path());
+        folder.reconcile_bucket_directories(&[("ml", false)]).unwrap();
         for (old, new) in [("ml/a", "ml/a/b"), ("ml/c/d", "ml/c")] {
             for path in [old, new] {
                 let staged = folder.stage_copy(File::open(&source).unwrap()).unwrap();
-                folder.place_copy(&staged, path).unwrap();
+                folder.rename_staged_copy(&staged, path).unwrap();
             }
             folder.remove_copy(old).unwrap();
             assert_eq!(fs::read(folder.copy_path(new)).unwrap(), b"bytes");

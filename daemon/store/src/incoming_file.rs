@@ -13,19 +13,19 @@ use tiebeam_proto::canonical::hex;
 
 /// Removes the file at this path when it is dropped. The file is gone already if it was renamed.
 #[derive(Debug)]
-pub struct TemporaryPath(PathBuf);
+pub struct TempFileGuard(PathBuf);
 
-impl TemporaryPath {
+impl TempFileGuard {
     /// Creates a file with a new name in `folder`. The name begins with a dot.
-    pub fn create_in(folder: &Path) -> io::Result<(TemporaryPath, File)> {
+    pub fn create_in(folder: &Path) -> io::Result<(TempFileGuard, File)> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        TemporaryPath::create(folder.join(format!(".incoming.{}.{number}", std::process::id())))
+        TempFileGuard::create(folder.join(format!(".incoming.{}.{number}", std::process::id())))
     }
 
-    fn create(path: PathBuf) -> io::Result<(TemporaryPath, File)> {
+    fn create(path: PathBuf) -> io::Result<(TempFileGuard, File)> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok((TemporaryPath(path), file))
+        Ok((TempFileGuard(path), file))
     }
 
     pub fn path(&self) -> &Path {
@@ -33,7 +33,7 @@ impl TemporaryPath {
     }
 }
 
-impl Drop for TemporaryPath {
+impl Drop for TempFileGuard {
     fn drop(&mut self) {
         // The next start removes a leftover.
         let _ = fs::remove_file(&self.0);
@@ -41,7 +41,7 @@ impl Drop for TemporaryPath {
 }
 
 pub struct IncomingFile {
-    path: TemporaryPath,
+    path: TempFileGuard,
     file: File,
     bytes: u64,
     hash: Context,
@@ -55,14 +55,14 @@ impl std::fmt::Debug for IncomingFile {
 
 impl IncomingFile {
     pub fn create_in(folder: &Path) -> io::Result<IncomingFile> {
-        TemporaryPath::create_in(folder).map(IncomingFile::new)
+        TempFileGuard::create_in(folder).map(IncomingFile::new)
     }
 
     pub fn create(path: PathBuf) -> io::Result<IncomingFile> {
-        TemporaryPath::create(path).map(IncomingFile::new)
+        TempFileGuard::create(path).map(IncomingFile::new)
     }
 
-    fn new((path, file): (TemporaryPath, File)) -> IncomingFile {
+    fn new((path, file): (TempFileGuard, File)) -> IncomingFile {
         IncomingFile { path, file, bytes: 0, hash: Context::new(&SHA256) }
     }
 

@@ -18,14 +18,15 @@ pub fn expand_host_pattern<'a>(
         let range_error = || builder.error_at_line(format!("`{pattern:.63}`: {form}"));
         let (range, after) = open.split_once(']').ok_or_else(range_error)?;
         let parts = expand_range(range).ok_or_else(range_error)?;
-        builder.count_mentions(names.len() * parts.len())?;
-        builder.check_size(names.len() * parts.len() * (names[0].len() + before.len()))?;
+        builder.spend_parse_budget(names.len() * parts.len())?;
+        builder
+            .check_fits_in_config(names.len() * parts.len() * (names[0].len() + before.len()))?;
         let longer =
             names.iter().flat_map(|a| parts.iter().map(move |b| format!("{a}{before}{b}")));
         names = longer.collect();
         rest = after;
     }
-    builder.check_size(names.len() * rest.len())?;
+    builder.check_fits_in_config(names.len() * rest.len())?;
     names.iter_mut().for_each(|name| name.push_str(rest));
     Ok((names, port))
 }

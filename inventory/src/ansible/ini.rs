@@ -1,6 +1,6 @@
 //! Ansible's INI syntax: `[group]` with hosts, `[group:vars]` and `[group:children]`.
 
-use super::{AnsibleModel, AnsibleVariables};
+use super::{AnsibleInventory, AnsibleVariables};
 use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::name_validation;
 
@@ -20,7 +20,7 @@ pub fn is_section_header(line: &str) -> bool {
 
 pub(super) fn parse_ini(
     text: &str,
-    model: &mut AnsibleModel,
+    model: &mut AnsibleInventory,
     builder: &mut InventoryBuilder,
 ) -> InventoryParseResult {
     let mut current = ("ungrouped", "hosts");
@@ -62,7 +62,7 @@ pub(super) fn parse_ini(
 fn parse_host_line(
     line: &str,
     group: &str,
-    model: &mut AnsibleModel,
+    model: &mut AnsibleInventory,
     builder: &mut InventoryBuilder,
 ) -> InventoryParseResult {
     let words = shlex::split(line).ok_or_else(|| builder.error_at_line("a quote is not closed"))?;

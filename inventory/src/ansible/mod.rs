@@ -1,4 +1,4 @@
-//! Reads Ansible inventories. `ini` and `yaml` parse the two syntaxes into one `AnsibleModel`,
+//! Reads Ansible inventories. `ini` and `yaml` parse the two syntaxes into one `AnsibleInventory`,
 //! which resolves each host's groups and variables in Ansible's order of precedence.
 
 mod host_pattern;
@@ -33,22 +33,22 @@ struct AnsibleGroup {
 }
 
 #[derive(Default)]
-struct AnsibleModel {
+struct AnsibleInventory {
     hosts: BTreeMap<String, AnsibleHost>,
     groups: BTreeMap<String, AnsibleGroup>,
 }
 
 pub fn parse_ansible_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
-    let mut model = AnsibleModel::default();
+    let mut model = AnsibleInventory::default();
     match yaml::parse_groups(text) {
         Ok(Some(groups)) => yaml::read_groups(&groups, &mut model, builder)?,
         Err(error) if yaml::looks_like_yaml(text) => return Err(error),
         _ => ini::parse_ini(text, &mut model, builder)?,
     }
-    model.add_devices_to(builder)
+    model.add_hosts_as_devices(builder)
 }
 
-impl AnsibleModel {
+impl AnsibleInventory {
     fn get_or_add_group(&mut self, name: &str, line: usize) -> &mut AnsibleGroup {
         self.groups
             .entry(name.to_owned())
@@ -65,7 +65,7 @@ impl AnsibleModel {
     ) -> InventoryParseResult {
         let line = builder.line;
         let (names, port) = host_pattern::expand_host_pattern(pattern, builder)?;
-        builder.count_mentions(names.len() * variables.len())?;
+        builder.spend_parse_budget(names.len() * variables.len())?;
         self.get_or_add_group(group, line);
         for name in names {
             let host = self
@@ -123,7 +123,7 @@ impl AnsibleModel {
         found
     }
 
-    fn add_devices_to(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    fn add_hosts_as_devices(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
         let depths = self.group_depths(builder)?;
         for (name, host) in &self.hosts {
             let mut groups = Vec::from_iter(self.transitive_groups(host));
@@ -131,7 +131,7 @@ impl AnsibleModel {
             let layers = groups.iter().map(|group| &self.groups[*group].variables);
             let mut variables = BTreeMap::new();
             for layer in layers.chain([&host.variables]) {
-                builder.count_mentions(1 + layer.len())?;
+                builder.spend_parse_budget(1 + layer.len())?;
                 variables
                     .extend(layer.iter().map(|(key, value)| (modern_variable_name(key), value)));
             }
@@ -146,7 +146,7 @@ impl AnsibleModel {
             }
             for (variable, (line, value)) in variables {
                 builder.line = *line;
-                apply_variable(name, variable, value.as_deref(), builder)?;
+                set_device_variable(name, variable, value.as_deref(), builder)?;
             }
         }
         Ok(())
@@ -164,7 +164,7 @@ fn modern_variable_name(variable: &str) -> &str {
     }
 }
 
-fn apply_variable(
+fn set_device_variable(
     device: &str,
     variable: &str,
     value: Option<&str>,
@@ -174,7 +174,7 @@ fn apply_variable(
         "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),
         "ansible_port" => ColumnTargetDeviceField::SshPort,
         "ansible_user" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
-        other => ColumnTargetDeviceField::from_bmc_name(other)
+        other => ColumnTargetDeviceField::from_bmc_header(other)
             .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret(other)),
     };
     let reason = match value {

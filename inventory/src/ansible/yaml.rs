@@ -1,6 +1,6 @@
 //! Ansible's YAML syntax, and the JSON that `ansible-inventory --list` prints.
 
-use super::{AnsibleModel, AnsibleVariables};
+use super::{AnsibleInventory, AnsibleVariables};
 use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::Value;
 use tiebeam_proto::yaml::{self, Content, Name, Node};
@@ -42,7 +42,7 @@ pub fn has_yaml_groups(text: &str) -> bool {
 
 pub(super) fn read_groups(
     groups: &YamlMapEntries,
-    model: &mut AnsibleModel,
+    model: &mut AnsibleInventory,
     builder: &mut InventoryBuilder,
 ) -> InventoryParseResult {
     groups.iter().try_for_each(|(name, node)| read_group(name, node, model, builder))
@@ -51,7 +51,7 @@ pub(super) fn read_groups(
 fn read_group(
     group: &Name,
     node: &Node,
-    model: &mut AnsibleModel,
+    model: &mut AnsibleInventory,
     builder: &mut InventoryBuilder,
 ) -> InventoryParseResult {
     // `_meta` holds host variables and is not a group.

@@ -47,7 +47,7 @@ impl JobYamlEmitter {
 
     /// Writes `key: value` at the start of a line in a block map with this indent. If `open` is
     /// set, a container uses block style even if it would fit on one line.
-    pub(super) fn write_pair(
+    pub(super) fn write_key_value(
         &mut self,
         indent: usize,
         key: &str,
@@ -55,7 +55,7 @@ impl JobYamlEmitter {
         (part, open): (JobFileSection, bool),
     ) {
         if key.len() > KEY_BYTES_MAX {
-            self.write_long_pair(indent, key, value, part);
+            self.write_explicit_key_pair(indent, key, value, part);
             return;
         }
         self.write_key(key);
@@ -71,7 +71,13 @@ impl JobYamlEmitter {
         }
     }
 
-    fn write_long_pair(&mut self, indent: usize, key: &str, value: &Value, part: JobFileSection) {
+    fn write_explicit_key_pair(
+        &mut self,
+        indent: usize,
+        key: &str,
+        value: &Value,
+        part: JobFileSection,
+    ) {
         self.out.push_str("? ");
         self.write_quoted(key);
         self.out.push('\n');
@@ -134,7 +140,7 @@ impl JobYamlEmitter {
                 self.write_spaces(indent);
             }
             let inner = part.section_for_key(key);
-            self.write_pair(indent, key, value, (inner, inner == JobFileSection::Commands));
+            self.write_key_value(indent, key, value, (inner, inner == JobFileSection::Commands));
         }
     }
 
@@ -236,7 +242,7 @@ impl JobYamlEmitter {
     fn write_string(&mut self, text: &str, part: JobFileSection, flow: bool) {
         let bare = match flow {
             true => is_plain_scalar(text) && !text.contains(' '),
-            false => is_plain_scalar(text) || (self.columns == 0 && is_plain_line(text)),
+            false => is_plain_scalar(text) || (self.columns == 0 && can_omit_quotes(text)),
         };
         if bare || (part != JobFileSection::Foreign && is_timestamp(text)) {
             self.out.push_str(text);
@@ -315,7 +321,7 @@ fn is_plain_scalar(text: &str) -> bool {
 
 /// Whether a string can be written unquoted as the rest of a line. This check is more permissive
 /// than the rule for job files.
-fn is_plain_line(text: &str) -> bool {
+fn can_omit_quotes(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.chars().all(|letter| matches!(letter, ' '..='~') || letter.is_alphanumeric())
         && !text.ends_with([' ', ':'])

@@ -1,8 +1,8 @@
 //! A plug-in's declaration, `plugin.yaml`, and the result that its programs may write.
 
-mod checks;
+mod manifest_validation;
 
-pub use checks::{ProgramFile, check_plugin_name};
+pub use manifest_validation::{ProgramFile, check_plugin_name};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -110,7 +110,7 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
 
 /// Formats the user, job id and reason behind a config change.
 pub fn author(seen: &Seen) -> String {
-    let deferral = rows::deferral_note(seen);
+    let deferral = rows::describe_deferral(seen);
     let parts = [&seen.user, &seen.job, &seen.reason, &deferral];
     parts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
@@ -193,7 +193,7 @@ pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
     let id = job.job.as_deref().unwrap_or_default();
     let name = &job.name;
-    let origin = [&job.user, &job.reason, &rows::deferral_note(job)];
+    let origin = [&job.user, &job.reason, &rows::describe_deferral(job)];
     let origin = origin.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ");
     let started = format!("Started by {origin}.");
     if job.outcome == Some(Outcome::Ok) {

@@ -61,9 +61,9 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     }
     logged.sort_by_key(|one| (one.log, one.seen.is("clock_step"), one.index));
     move_clock_steps_earlier(&mut logged);
-    let offsets = correct_times(&mut logged, off_us);
+    let offsets = correct_for_clock_steps(&mut logged, off_us);
     let mut places: Vec<_> =
-        observed.into_iter().map(|one| place_observation(&logged, &offsets, one)).collect();
+        observed.into_iter().map(|one| position_local_event(&logged, &offsets, one)).collect();
     places.sort_by_key(|(at, one)| (*at, one.time, one.index));
     let mut placed = Vec::with_capacity(logged.len() + places.len());
     let mut observed = places.into_iter().peekable();
@@ -94,7 +94,7 @@ fn move_clock_steps_earlier(logged: &mut [Placed]) {
 
 /// Corrects each record's time for the jumps of the master's clock that happened after the record.
 /// Returns the offset of the master's clock before each record and after the last one.
-fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
+fn correct_for_clock_steps(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     let mut offsets = vec![off_us; logged.len() + 1];
     for (at, one) in logged.iter_mut().enumerate().rev() {
         one.correct_clock_offset(off_us);
@@ -106,7 +106,7 @@ fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
 
 /// Corrects the time of an event that a node observed locally, and finds the record in `logged`
 /// before which the event belongs.
-fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
+fn position_local_event(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
     // A jump of the wall clock has no raft log entry of its own. The jump happened at some point
     // after the entry in its `after` field, so it may be later than an event that was observed

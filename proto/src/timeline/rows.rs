@@ -77,7 +77,7 @@ pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
         let Some(mut row) = row(one, names) else { continue };
         elections
             .extend(one.seen.node.filter(|_| one.seen.is("master")).map(|node| (one.time, node)));
-        row.text.extend(master_change_note(one, &elections, names));
+        row.text.extend(describe_master_changes(one, &elections, names));
         match rows.last_mut().filter(|last| folds(last, &row)) {
             Some(last) => last.count += row.count,
             None => rows.push(row),
@@ -93,7 +93,11 @@ pub fn folds(last: &Row, row: &Row) -> bool {
 }
 
 /// A note that lists the masters of a job, if the master changed while it ran.
-fn master_change_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
+fn describe_master_changes(
+    job: &Placed,
+    elections: &[(Time, u32)],
+    names: &Names,
+) -> Option<String> {
     let submitted = job.corrected(job.seen.stages.submitted?);
     let later = elections.iter().filter(|(time, _)| *time > submitted).map(|(_, node)| *node);
     let mut all: Vec<u32> = [job.seen.scheduling.master].into_iter().chain(later).collect();
@@ -165,14 +169,14 @@ pub(super) fn describe_job(seen: &Seen, names: &Names) -> String {
         Some(Outcome::Ok) => changes(&seen.change),
         outcome => describe_failure(seen, outcome, names),
     };
-    match deferral_note(seen) {
+    match describe_deferral(seen) {
         Some(deferral) => format!("{text} ({deferral})"),
         None => text,
     }
 }
 
 /// For a deferred job, a note with the time at which it was submitted.
-pub(super) fn deferral_note(seen: &Seen) -> Option<String> {
+pub(super) fn describe_deferral(seen: &Seen) -> Option<String> {
     let submitted = seen.scheduling.not_before.and(seen.stages.submitted)?;
     Some(format!("deferred, submitted at {submitted}"))
 }

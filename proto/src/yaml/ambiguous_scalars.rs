@@ -11,13 +11,13 @@ impl Node {
     pub fn keep_strings(&mut self, pointers: &[impl AsRef<str>]) {
         for pointer in pointers {
             let mut names = pointer.as_ref().split('/').skip(1);
-            if let Some(node) = names.try_fold(&mut *self, Node::member_mut) {
+            if let Some(node) = names.try_fold(&mut *self, Node::map_value_mut) {
                 node.stringify_all_scalars();
             }
         }
     }
 
-    fn member_mut(&mut self, wanted: &str) -> Option<&mut Node> {
+    fn map_value_mut(&mut self, wanted: &str) -> Option<&mut Node> {
         let Content::Map(members) = &mut self.content else { return None };
         members.iter_mut().find(|(name, _)| name.text == wanted).map(|(_, node)| node)
     }

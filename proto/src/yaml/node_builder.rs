@@ -84,7 +84,7 @@ impl<'a> YamlNodeReader<'a> {
         }
     }
 
-    fn spend_budget(&mut self, place: Place, count: usize) -> Result<(), YamlError> {
+    fn count_values_against_limit(&mut self, place: Place, count: usize) -> Result<(), YamlError> {
         let left = self.budget.checked_sub(count);
         self.budget = left.ok_or_else(|| place.error_here("that is too many values"))?;
         Ok(())
@@ -92,7 +92,7 @@ impl<'a> YamlNodeReader<'a> {
 
     fn read_node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Node, YamlError> {
         let place = span_start(&span);
-        self.spend_budget(place, 1)?;
+        self.count_values_against_limit(place, 1)?;
         if depth > NESTING_MAX {
             return Err(place.error_here(format!("nested deeper than {NESTING_MAX} levels")));
         }
@@ -112,7 +112,7 @@ impl<'a> YamlNodeReader<'a> {
                 let known = self.anchors.get(&anchor).cloned();
                 let known =
                     known.ok_or_else(|| place.error_here("the alias stands within itself"))?;
-                self.spend_budget(place, alias_weight(&known))?;
+                self.count_values_against_limit(place, alias_expansion_cost(&known))?;
                 return Ok(Node { place, ..known });
             }
             _ => return Err(place.error_here("a value is missing here")),
@@ -177,13 +177,14 @@ impl<'a> YamlNodeReader<'a> {
 
 /// The number of values that an alias counts toward the document's value limit. A long string
 /// counts as many values, because each alias copies it.
-fn alias_weight(node: &Node) -> usize {
+fn alias_expansion_cost(node: &Node) -> usize {
     const TEXT_BYTES_PER_VALUE: usize = 128;
-    let of_member =
-        |(name, node): &(Name, Node)| name.text.len() / TEXT_BYTES_PER_VALUE + alias_weight(node);
+    let of_member = |(name, node): &(Name, Node)| {
+        name.text.len() / TEXT_BYTES_PER_VALUE + alias_expansion_cost(node)
+    };
     match &node.content {
         Content::Scalar { text, .. } => 1 + text.len() / TEXT_BYTES_PER_VALUE,
-        Content::List(items) => 1 + items.iter().map(alias_weight).sum::<usize>(),
+        Content::List(items) => 1 + items.iter().map(alias_expansion_cost).sum::<usize>(),
         Content::Map(members) => 1 + members.iter().map(of_member).sum::<usize>(),
     }
 }
@@ -256,13 +257,13 @@ fn resolve_scalar(
     let value = match tag {
         None if style == ScalarStyle::Plain => plain(text),
         None => Ok(text.into()),
-        Some(tag) => Ok(resolve_tagged(text, &tag, place)?),
+        Some(tag) => Ok(resolve_tagged_scalar(text, &tag, place)?),
     };
     Ok(Content::Scalar { value, text: text.to_owned() })
 }
 
 /// Resolves a scalar that has one of YAML's core tags.
-fn resolve_tagged(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
+fn resolve_tagged_scalar(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
     if tag.original() == "!" {
         return Ok(text.into());
     }

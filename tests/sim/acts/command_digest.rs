@@ -14,7 +14,7 @@ fn a_power_request_serializes_as_at_the_feature_level_before_acts() {
     let id = sim.site().start("admin", "device_power", call).unwrap();
     let waiter = sim.clone();
     let has_intent =
-        |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_device_request_intent());
+        |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_logged_device_request());
     sim.run(async move { assert!(waiter.wait_until(60 * SECOND, has_intent).await) });
     let state = sim.site().state.clone();
     let command = &state.live_job(&id).unwrap().commands[0];

@@ -126,7 +126,7 @@ impl SimulatedSite {
         let hides_cut =
             machine.cut_by == Some(job.sequence) && device_result["result"] != "left off";
         self.require(
-            job.has_device_request_intent() || !drains,
+            job.has_logged_device_request() || !drains,
             format_args!("job {id} leaves its drain"),
         );
         self.require(
@@ -137,7 +137,7 @@ impl SimulatedSite {
             Some(Outcome::Ok) => self.check_ok(job, aim, device_result),
             Some(Outcome::Declined) => {
                 self.require(
-                    !job.has_device_request_intent(),
+                    !job.has_logged_device_request(),
                     format_args!("job {id} acted and is declined"),
                 );
             }
@@ -148,7 +148,7 @@ impl SimulatedSite {
 
     fn check_ok(&mut self, job: &Job, aim: &ActionOnDevice, device_result: &Value) {
         self.count(&format!("ok {}", job.record.name));
-        if aim.member.is_some() && job.has_device_request_intent() {
+        if aim.member.is_some() && job.has_logged_device_request() {
             self.count("ok on a voter");
         }
         if aim.restarts {

@@ -15,7 +15,7 @@ use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::{Body, JobPlan, MarkJobsCommittedProposal, ScheduleJobProposal};
 use tiebeam_executor::call_admission::{
-    self, JobCallAdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
+    self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome, RedactedParams,
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
@@ -65,7 +65,7 @@ impl SimulatedSite {
             call.build_submission(state, master, RedactedParams::default(), Some(inputs.clone()));
         let answer =
             call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
-        let SubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
+        let JobSubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
         self.trace(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
         if let Some(aim) = aim.filter(|_| !call.kwargs.dry_run) {
@@ -114,7 +114,7 @@ async fn while_leading(world: JobWorld, term: u64) {
 
 fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobFunctionDriver> {
     let job = site.state.jobs.get(&job)?.clone();
-    if job.has_device_request_intent() {
+    if job.has_logged_device_request() {
         site.count("run again after a request");
     }
     let began = (

@@ -23,7 +23,7 @@ const POWERED: &[Phase] = &[Up, Booting, Hung];
 pub fn poll_commands(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.clone().jobs.values() {
-        for command in job.open_commands() {
+        for command in job.unfinished_commands() {
             if let Some(life) = site.current_boot(command.node)
                 && site.journal.insert((job.sequence, command.key.clone()))
             {

@@ -25,7 +25,9 @@ use tiebeam_executor::node_command_steps::{
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
-use tiebeam_jobs::environment_traits::{Clock, ClusterAccess, DeviceAccess, SecretsAccess};
+use tiebeam_jobs::environment_traits::{
+    ClusterAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -54,7 +56,7 @@ impl JobWorld {
         let answer = self.sim.site().apply(body);
         self.delay_for_log().await;
         let site = self.sim.site();
-        match node_command_steps::handle_intent_outcome(
+        match node_command_steps::decide_after_intent_proposal(
             &site.state,
             self.job,
             ProposalOutcome::Applied(&answer),
@@ -73,7 +75,7 @@ impl JobWorld {
     ) -> NextCommandStep {
         let site = self.sim.site();
         let online = site.seems_online(request.node) || site.must_stop(self.job);
-        let node = CommandNodeLiveness::from_wait(
+        let node = CommandNodeLiveness::from_offline_duration(
             online,
             site.now_us() - began_us,
             request.timeout_s * SECOND,
@@ -153,7 +155,7 @@ impl JobWorld {
         if let Some(begun) = site.state.live_child_by_key(&parent, &part.key) {
             return Ok(begun.record.job.to_string());
         }
-        JobError::if_job_stopped(&parent, site.now_us()).map_or(Ok(()), Err)?;
+        JobError::from_cancel_or_deadline(&parent, site.now_us()).map_or(Ok(()), Err)?;
         let kwargs = JobCallOptions {
             params: part.params,
             request_id: Some(format!("{}/{}", parent.record.job, part.key)),
@@ -172,7 +174,7 @@ impl JobWorld {
 }
 
 impl stub::StubWorld for JobWorld {
-    fn clock(&self) -> &dyn Clock {
+    fn clock(&self) -> &dyn JobClock {
         self
     }
 
@@ -184,7 +186,7 @@ impl stub::StubWorld for JobWorld {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccess {
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess {
         self
     }
 
@@ -208,7 +210,7 @@ impl stub::StubWorld for JobWorld {
         Box::pin(self.clone().propose(Body::Acquire(MidJobLockProposal { job: self.job, lock })))
     }
 
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_steps::find_unrequested_logged_command(
             &World::latest_state(self),
             self.job,

@@ -3,7 +3,7 @@
 use super::site::{HOUR, MINUTE, Site, assert_ended, time};
 use serde_json::{Value, json};
 use tiebeam_core::state_snapshot;
-use tiebeam_jobs::schedules::due_runs::ScheduleTimer;
+use tiebeam_jobs::schedules::due_runs::ScheduleDueTimeCache;
 use tiebeam_proto::record::Mode;
 use tiebeam_proto::{ErrorCode, Outcome};
 
@@ -21,7 +21,7 @@ fn with_hourly_schedule() -> Site {
 
 /// Submits the due runs, without running them.
 fn poll(site: &mut Site) {
-    for body in site.poll_schedules(&mut ScheduleTimer::default()) {
+    for body in site.poll_schedules(&mut ScheduleDueTimeCache::default()) {
         site.apply(body);
     }
 }
@@ -59,7 +59,7 @@ fn a_resumed_or_replaced_schedule_makes_up_for_nothing() {
     site.ok("alice", "schedule_resume", json!({"name": "a"}));
     wait_and_run(&mut site, MINUTE);
     site.wait(HOUR);
-    let in_flight = site.poll_schedules(&mut ScheduleTimer::default());
+    let in_flight = site.poll_schedules(&mut ScheduleDueTimeCache::default());
     site.ok("alice", "schedule_add", json!({"name": "a", "cron": "0 * * * *", "job": "db_list"}));
     in_flight.into_iter().for_each(|body| drop(site.apply(body)));
     wait_and_run(&mut site, 0);
@@ -105,7 +105,7 @@ fn a_run_needs_its_owner_with_the_right() {
     };
     // The owner's entry changes while the run is on its way, as with a new password.
     site.wait(HOUR);
-    let in_flight = site.poll_schedules(&mut ScheduleTimer::default());
+    let in_flight = site.poll_schedules(&mut ScheduleDueTimeCache::default());
     site.ok("admin", "user_modify", groups(&["exaadm", "monitor"]));
     in_flight.into_iter().for_each(|body| drop(site.apply(body)));
     wait_and_run(&mut site, 0);

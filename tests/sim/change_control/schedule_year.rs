@@ -8,7 +8,7 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan};
 use serde_json::json;
 use tiebeam_core::{ApplyResult, Body};
-use tiebeam_jobs::schedules::due_runs::ScheduleTimer;
+use tiebeam_jobs::schedules::due_runs::ScheduleDueTimeCache;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
@@ -60,7 +60,7 @@ fn run_year(site: &mut Site, seed: u64) -> FaultCounts {
     let mut rng = SeededRng::new(seed);
     let mut random = |limit: i64| rng.random_below(limit as u64) as i64;
     let mut counts = FaultCounts::default();
-    let mut timer = ScheduleTimer::default();
+    let mut timer = ScheduleDueTimeCache::default();
     let mut of_dead_master: Vec<Body> = Vec::new();
     while site.now < time(END) {
         let mut proposals = site.poll_schedules(&mut timer);
@@ -71,7 +71,7 @@ fn run_year(site: &mut Site, seed: u64) -> FaultCounts {
             proposals.retain(|_| random(2) == 0);
             counts.lost_proposals += (count - proposals.len()) as u32;
             of_dead_master.append(&mut proposals);
-            timer = ScheduleTimer::default();
+            timer = ScheduleDueTimeCache::default();
             site.wait(random(3 * SECOND));
             continue;
         }
@@ -112,7 +112,7 @@ fn each_due_time_of_a_year_has_exactly_one_job() {
         site.ok("admin", "schedule_add", schedule);
     }
     let counts = run_year(&mut site, 1);
-    for body in site.poll_schedules(&mut ScheduleTimer::default()) {
+    for body in site.poll_schedules(&mut ScheduleDueTimeCache::default()) {
         site.apply(body);
     }
     site.finish_jobs();

@@ -19,9 +19,11 @@ use tiebeam_executor::call_admission::{
     AdmittedCall, JobCallAdmissionError, JobCallContext, admit_job_call,
 };
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::{plan_binding, scheduled_runs};
-use tiebeam_jobs::environment_traits::{Clock, DerivedSecret, SealedSecret, SecretsAccess, stub};
-use tiebeam_jobs::schedules::due_runs::{DueRun, ScheduleTimer};
+use tiebeam_executor::{refused_scheduled_run, saved_plan_binding};
+use tiebeam_jobs::environment_traits::{
+    DerivedSecretHashAndNonce, JobClock, SealedSecret, SecretsAccess, stub,
+};
+use tiebeam_jobs::schedules::due_runs::{DueScheduledRun, ScheduleDueTimeCache};
 use tiebeam_jobs::{JobError, Run, find_job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
@@ -46,7 +48,7 @@ struct JobWorld {
 }
 
 impl stub::StubWorld for JobWorld {
-    fn clock(&self) -> &dyn Clock {
+    fn clock(&self) -> &dyn JobClock {
         self
     }
 
@@ -75,8 +77,8 @@ impl stub::StubSecrets for JobWorld {
         Ok(SealedSecret { text: seal(value), digest })
     }
 
-    fn derive(&self, _: &str, _: &str) -> DerivedSecret {
-        DerivedSecret { hash: String::new(), nonce: String::new() }
+    fn derive(&self, _: &str, _: &str) -> DerivedSecretHashAndNonce {
+        DerivedSecretHashAndNonce { hash: String::new(), nonce: String::new() }
     }
 }
 
@@ -159,7 +161,7 @@ impl Site {
         let declaration = &find_job(name).unwrap().declaration;
         let plan = kwargs.plan.clone().map(|id| {
             let record = self.records.get(&id).ok_or(saved_plans::unknown_plan_error(&id))?;
-            plan_binding::bind_call_to_plan(declaration, &mut kwargs, record)
+            saved_plan_binding::bind_call_to_plan(declaration, &mut kwargs, record)
         });
         let plan = plan.transpose()?;
         let digest = |call: &Value| canonical::hex(&canonical::digest(call));
@@ -185,7 +187,7 @@ impl Site {
         let (user, params, dry_run) = run;
         let world = Arc::new(JobWorld { now: self.now, job });
         let run = Run::new(user.to_owned(), params, Arc::new(self.state.clone()), world);
-        let plan = tiebeam_jobs::run_job_to_result(find_job(name).unwrap(), run, dry_run);
+        let plan = tiebeam_jobs::run_job_to_plan(find_job(name).unwrap(), run, dry_run);
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match std::pin::pin!(plan).poll(&mut context) {
             std::task::Poll::Ready(plan) => plan,
@@ -276,16 +278,16 @@ impl Site {
     }
 
     /// The entries that the master proposes in one poll of its schedules.
-    pub fn poll_schedules(&self, timer: &mut ScheduleTimer) -> Vec<Body> {
+    pub fn poll_schedules(&self, timer: &mut ScheduleDueTimeCache) -> Vec<Body> {
         timer.refresh(&self.state, &time_zone);
         let rewind = timer
-            .needs_rewind(self.now)
+            .needs_cursor_rewind(self.now)
             .then_some(Body::RewindSchedules(RewindSchedulesProposal {}));
         let runs = timer.due_runs(&self.state, self.now, &time_zone);
         rewind.into_iter().chain(runs.into_iter().map(|run| self.propose_run(run))).collect()
     }
 
-    fn propose_run(&self, run: DueRun) -> Body {
+    fn propose_run(&self, run: DueScheduledRun) -> Body {
         let kwargs = run.call_options(run.sealed_secrets.as_deref().map(open));
         let admit = |kwargs| self.admit(run.user(), &run.schedule.job, kwargs);
         match kwargs.and_then(|kwargs| admit(kwargs).map_err(|error| error.message)) {
@@ -293,7 +295,7 @@ impl Site {
                 call.controls.scheduled = Some(run.claim);
                 self.to_proposal(&call)
             }
-            Err(why) => Body::Submit(Box::new(scheduled_runs::refused_run_submission(
+            Err(why) => Body::Submit(Box::new(refused_scheduled_run::refused_run_submission(
                 &self.state,
                 &find_job(&run.schedule.job).unwrap().declaration,
                 self.caller(run.user()),

@@ -2,15 +2,15 @@
 
 use super::postgres_model::{ModelServer, Wal, WalRecord};
 use super::world::{DatabaseWorld, ModelAgent};
-use tiebeam_databases::agent_protocol::InstanceSpec;
-use tiebeam_databases::agent_rules::observation::{
-    InstanceObservation, PostgresAgentAction, PostgresServerState, ReadyPrimaryCheck,
-    RequestedCheckpoint,
+use tiebeam_databases::agent_protocol::PostgresInstanceSpec;
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
+    PrimaryReadinessCheckResult, RequestedPostgresCheckpoint,
 };
 
 impl DatabaseWorld {
     /// The WAL of the epoch's primary, if a standby can reach it and copy from it.
-    fn ready_primary_wal(&self, id: u32, spec: &InstanceSpec) -> Option<&Wal> {
+    fn ready_primary_wal(&self, id: u32, spec: &PostgresInstanceSpec) -> Option<&Wal> {
         let primary = spec.failover.primary.filter(|primary| self.are_connected(id, *primary))?;
         let node = &self.nodes[primary as usize];
         node.server.as_ref().filter(|server| server.is_primary)?;
@@ -23,7 +23,7 @@ impl DatabaseWorld {
         if let Some((wal, spec, _)) = agent.copy.take_if(|(.., until)| *until <= self.now_ms) {
             node.wal = Some(wal);
             node.was_primary = false;
-            agent.rules.note_copy_finished(&spec);
+            agent.rules.record_resync_finished(&spec);
             node.metadata = agent.rules.metadata.clone();
         }
         if agent.copy.is_none() && !self.dice.one_in(4) {
@@ -36,15 +36,18 @@ impl DatabaseWorld {
             {
                 let epoch = agent.spec.failover.epoch;
                 let flushed_lsn = wal.len() as u64;
-                agent.ready_primary =
-                    Some(ReadyPrimaryCheck { epoch, flushed_lsn, checked_ms: self.now_ms });
+                agent.ready_primary = Some(PrimaryReadinessCheckResult {
+                    epoch,
+                    flushed_lsn,
+                    checked_ms: self.now_ms,
+                });
             }
             action.into_iter().for_each(|action| self.perform(id, &mut agent, action));
         }
         self.nodes[id as usize].agent = Some(agent);
     }
 
-    fn observe(&mut self, id: u32, agent: &mut ModelAgent) -> InstanceObservation {
+    fn observe(&mut self, id: u32, agent: &mut ModelAgent) -> PostgresAgentObservation {
         let node = &mut self.nodes[id as usize];
         match (&mut agent.checkpoint, &mut node.server) {
             (Some(checkpoint), Some(server)) if !checkpoint.is_done && self.dice.one_in(3) => {
@@ -61,7 +64,7 @@ impl DatabaseWorld {
             (Some(_), _) => PostgresServerState::Unavailable { progress: 0 },
             (None, _) => PostgresServerState::Stopped,
         };
-        let mut seen = InstanceObservation {
+        let mut seen = PostgresAgentObservation {
             now_ms: self.now_ms,
             spec_received_ms: agent.spec_received_ms,
             has_data_directory: node.wal.is_some(),
@@ -71,7 +74,7 @@ impl DatabaseWorld {
             settings: node.written.clone(),
             checkpoint: agent.checkpoint,
             ready_primary: agent.ready_primary,
-            ..InstanceObservation::default()
+            ..PostgresAgentObservation::default()
         };
         self.weakened.into_iter().for_each(|rule| rule.falsify_observation(&agent.spec, &mut seen));
         seen
@@ -129,7 +132,7 @@ impl DatabaseWorld {
                 agent.rules.metadata.has_superuser_password = true;
             }
             PostgresAgentAction::Checkpoint { generation } => {
-                agent.checkpoint = Some(RequestedCheckpoint { generation, is_done: false });
+                agent.checkpoint = Some(RequestedPostgresCheckpoint { generation, is_done: false });
             }
             PostgresAgentAction::Rewind => self.copy_from_primary(id, agent, true),
             PostgresAgentAction::Rebuild(_) => self.copy_from_primary(id, agent, false),
@@ -141,8 +144,8 @@ impl DatabaseWorld {
         let until = self.now_ms + self.dice.random_below(3000);
         match self.ready_primary_wal(id, &agent.spec) {
             Some(wal) => agent.copy = Some((wal.clone(), agent.spec.clone(), until)),
-            None if is_rewind => agent.rules.note_rewind_not_begun(),
-            None => agent.rules.note_copy_failure(self.now_ms),
+            None if is_rewind => agent.rules.record_early_rewind_failure(),
+            None => agent.rules.record_resync_failure(self.now_ms),
         }
         self.count(if is_rewind { "rewind" } else { "rebuild" });
     }

@@ -2,7 +2,7 @@
 //! requests which a fault has overtaken.
 
 use super::world::DatabaseWorld;
-use tiebeam_core::database_failover::{DatabaseFailoverStep, RequiredElectionReports};
+use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionRule};
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
@@ -43,10 +43,10 @@ impl DatabaseWorld {
         let instances = self.observed_instances();
         let statuses = || instances.values().filter_map(|instance| instance.status.as_ref());
         let needs = match (force, state.held) {
-            (true, _) => RequiredElectionReports::Any,
+            (true, _) => FailoverElectionRule::Any,
             (false, true) if statuses().count() < instances.len() => return "declined",
-            (false, true) => RequiredElectionReports::All,
-            (false, false) => RequiredElectionReports::Usual,
+            (false, true) => FailoverElectionRule::All,
+            (false, false) => FailoverElectionRule::Usual,
         };
         let above = statuses().map(|status| status.data_epoch).max().unwrap_or(0);
         let step = DatabaseFailoverStep::Elect { prefer: None, needs, above, why: String::new() };
@@ -93,7 +93,7 @@ impl DatabaseWorld {
             true => config.resume_nodes(&config.suspended.clone()),
             false => config.suspend_nodes(&[node], |_| true),
         }
-        if config.check_strict(2).is_err() {
+        if config.validate_strict_replication(2).is_err() {
             return "declined";
         }
         self.set_config(&config);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_rules::observation::{
+use tiebeam_databases::agent_rules::observations_and_actions::{
     ConnectedStandby, PostgresPollResult, ReplicationSettings, ReplicationUpstream,
     SynchronousStandbyNames,
 };

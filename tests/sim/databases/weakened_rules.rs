@@ -4,8 +4,10 @@
 //! product's code gets or by changing what it has made.
 
 use tiebeam_core::database_failover::{DatabaseFailoverState, DatabaseFailoverStep, WalPosition};
-use tiebeam_databases::agent_protocol::{InstanceSpec, InstanceStatus};
-use tiebeam_databases::agent_rules::observation::{InstanceObservation, PostgresServerState};
+use tiebeam_databases::agent_protocol::{PostgresInstanceSpec, PostgresInstanceStatus};
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    PostgresAgentObservation, PostgresServerState,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WeakenedRule {
@@ -77,7 +79,11 @@ impl WeakenedRule {
         }
     }
 
-    pub fn falsify_observation(self, spec: &InstanceSpec, seen: &mut InstanceObservation) {
+    pub fn falsify_observation(
+        self,
+        spec: &PostgresInstanceSpec,
+        seen: &mut PostgresAgentObservation,
+    ) {
         let state = &spec.failover;
         if let (WeakenedRule::ConfirmWithoutCheckpoint, Some(last)) = (self, &mut seen.checkpoint) {
             last.generation = state.generation;
@@ -108,7 +114,11 @@ impl WeakenedRule {
     }
 
     /// Changes a status as the master reads it.
-    pub fn falsify_status(self, state: &DatabaseFailoverState, status: &mut InstanceStatus) {
+    pub fn falsify_status(
+        self,
+        state: &DatabaseFailoverState,
+        status: &mut PostgresInstanceStatus,
+    ) {
         match self {
             WeakenedRule::OldConfirmationCounts if status.confirmed.is_some() => {
                 status.confirmed = Some(state.generation);

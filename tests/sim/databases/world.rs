@@ -6,16 +6,17 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, RequiredElectionReports,
+    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, FailoverElectionRule,
 };
 use tiebeam_core::{ApplyResult, Body, State, feature_level, fixture};
 use tiebeam_databases::agent_protocol::{
-    InstanceSpec, InstanceStatus, ObservedInstance, ObservedInstances,
+    ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceSpec,
+    PostgresInstanceStatus,
 };
-use tiebeam_databases::agent_rules::observation::{
-    ConnectedStandby, ReadyPrimaryCheck, ReplicationSettings, RequestedCheckpoint,
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    ConnectedStandby, PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
 };
-use tiebeam_databases::agent_rules::{InstanceMetadata, PostgresAgentRules};
+use tiebeam_databases::agent_rules::{PostgresAgentStateMachine, PostgresDataMetadata};
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
@@ -27,14 +28,14 @@ const TICK_MS: u64 = 100;
 /// An agent's process.
 #[derive(Default)]
 pub struct ModelAgent {
-    pub rules: PostgresAgentRules,
-    pub spec: InstanceSpec,
+    pub rules: PostgresAgentStateMachine,
+    pub spec: PostgresInstanceSpec,
     pub spec_received_ms: u64,
-    pub checkpoint: Option<RequestedCheckpoint>,
-    pub ready_primary: Option<ReadyPrimaryCheck>,
+    pub checkpoint: Option<RequestedPostgresCheckpoint>,
+    pub ready_primary: Option<PrimaryReadinessCheckResult>,
     /// A rewind or rebuild under way: the copy, its spec, and when it is complete.
-    pub copy: Option<(Wal, InstanceSpec, u64)>,
-    pub status: Option<InstanceStatus>,
+    pub copy: Option<(Wal, PostgresInstanceSpec, u64)>,
+    pub status: Option<PostgresInstanceStatus>,
 }
 
 #[derive(Default)]
@@ -47,7 +48,7 @@ pub struct ModelNode {
     /// The number of log entries that the node has applied. `None` until it has caught up.
     pub applied: Option<usize>,
     pub agent: Option<ModelAgent>,
-    pub metadata: InstanceMetadata,
+    pub metadata: PostgresDataMetadata,
     pub wal: Option<Wal>,
     /// The jobs whose empty data directories wait to be moved into place.
     pub seeds: BTreeSet<String>,
@@ -71,7 +72,7 @@ pub struct DatabaseWorld {
     pub master: Option<u32>,
     pub controller: DatabaseFailoverController,
     /// The master's last status of each node, and when it arrived.
-    pub collected: BTreeMap<u32, (Option<InstanceStatus>, u64)>,
+    pub collected: BTreeMap<u32, (Option<PostgresInstanceStatus>, u64)>,
     /// The position and record of each acknowledged commit.
     acknowledged: Vec<(usize, WalRecord)>,
     /// The base whose commits count. `force` gives up those of the base before it.
@@ -174,9 +175,9 @@ impl DatabaseWorld {
             return;
         }
         let (name, keepers) = match before.needs {
-            RequiredElectionReports::Usual => return self.count("elected"),
-            RequiredElectionReports::All => ("elected by all", NODES.to_vec()),
-            RequiredElectionReports::Any => ("forced", vec![self.failover().last]),
+            FailoverElectionRule::Usual => return self.count("elected"),
+            FailoverElectionRule::All => ("elected by all", NODES.to_vec()),
+            FailoverElectionRule::Any => ("forced", vec![self.failover().last]),
         };
         // `force` keeps what the winner has, and a full election what any instance has.
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
@@ -225,7 +226,7 @@ impl DatabaseWorld {
 
     fn check_invariants(&self, commit: &(usize, WalRecord)) -> Result<(), String> {
         let state = self.failover();
-        if state.held || state.needs != RequiredElectionReports::Usual {
+        if state.held || state.needs != FailoverElectionRule::Usual {
             return Ok(());
         }
         // An instance without current data is no witness, because it never reports.
@@ -247,14 +248,14 @@ impl DatabaseWorld {
         Ok(())
     }
 
-    pub fn observed_instances(&self) -> ObservedInstances {
+    pub fn observed_instances(&self) -> ObservedPostgresInstances {
         let observe = |node| {
             let (mut status, at) = self.collected.get(&node).cloned().unwrap_or_default();
             if let (Some(rule), Some(status)) = (self.weakened, &mut status) {
                 rule.falsify_status(self.failover(), status);
             }
             let is_offline = self.now_ms - at > 1000;
-            (node, ObservedInstance { is_offline, status: status.filter(|_| !is_offline) })
+            (node, ObservedPostgresInstance { is_offline, status: status.filter(|_| !is_offline) })
         };
         self.database().instance_nodes().into_iter().map(observe).collect()
     }
@@ -304,11 +305,12 @@ impl DatabaseWorld {
         }
         let Some(applied) = node.applied else { return };
         let database = &self.log[applied - 1];
-        let Some(spec) = InstanceSpec::for_node(database, id, node.raft_id, has_master) else {
+        let Some(spec) = PostgresInstanceSpec::for_node(database, id, node.raft_id, has_master)
+        else {
             return;
         };
         if is_new_daemon || node.agent.is_none() {
-            let rules = PostgresAgentRules::new(node.metadata.clone());
+            let rules = PostgresAgentStateMachine::new(node.metadata.clone());
             node.agent = Some(ModelAgent { rules, ..ModelAgent::default() });
         }
         let agent = node.agent.as_mut().expect("an agent");

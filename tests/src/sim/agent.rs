@@ -414,7 +414,7 @@ impl Simulation {
 fn is_in_log(applied_state: &State, name: &CommandId) -> bool {
     let open = applied_state.running.contains(&name.0)
         && applied_state.jobs.get(&name.0).is_some_and(|job| {
-            let mut open = job.open_commands();
+            let mut open = job.unfinished_commands();
             open.any(|command| command.key == name.1)
         });
     let doubt = applied_state.doubts.get(&name.0);

@@ -10,7 +10,7 @@ use tiebeam_core::State;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
-use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
 
 /// Ten years in microseconds.
 const TEN_YEARS_US: i64 = 10 * 365 * 24 * 3_600_000_000;
@@ -45,7 +45,7 @@ impl Simulation {
             }
             2 => {
                 self.counts.count_fault("kill");
-                self.crash_process(at, "the process is killed", Some(CrashMode::Kill));
+                self.crash_process(at, "the process is killed", Some(SimulatedCrashMode::Kill));
             }
             3..=5 => self.arm_crash_point(at),
             6 => {
@@ -217,11 +217,11 @@ impl Simulation {
         }
     }
 
-    fn draw_crash_mode(&mut self) -> CrashMode {
+    fn draw_crash_mode(&mut self) -> SimulatedCrashMode {
         match self.rng.random_below(4) {
-            0 => CrashMode::LoseAll,
-            1 => CrashMode::KeepAll,
-            _ => CrashMode::Random(self.rng.next_u64()),
+            0 => SimulatedCrashMode::LoseAll,
+            1 => SimulatedCrashMode::KeepAll,
+            _ => SimulatedCrashMode::Random(self.rng.next_u64()),
         }
     }
 
@@ -263,13 +263,13 @@ impl Simulation {
 
     /// Crashes the process. `stop` decides which unsynced writes survive. Unscripted runs schedule
     /// a restart.
-    pub(super) fn crash_process(&mut self, at: usize, why: &str, stop: Option<CrashMode>) {
+    pub(super) fn crash_process(&mut self, at: usize, why: &str, stop: Option<SimulatedCrashMode>) {
         if self.machines[at].process.take().is_none() {
             return;
         }
         let stop = match stop {
             Some(stop) => stop,
-            None if self.rng.one_in(3) => CrashMode::Kill,
+            None if self.rng.one_in(3) => SimulatedCrashMode::Kill,
             None => self.draw_crash_mode(),
         };
         self.trace_node(at, || format!("{why}; {stop:?}"));
@@ -278,7 +278,7 @@ impl Simulation {
         machine.last_stop = stop;
         machine.disk.crash_and_restart(stop);
         machine.programs.on_daemon_exit();
-        if stop != CrashMode::Kill {
+        if stop != SimulatedCrashMode::Kill {
             machine.programs.power_cut();
             machine.written = false;
         }
@@ -305,7 +305,7 @@ impl Simulation {
     fn corrupt_disk_copy(&mut self, at: usize) -> Result<(), Halt> {
         self.counts.count_fault("bit flip on a copy");
         let copy = self.machines[at].disk.deep_copy();
-        copy.crash_and_restart(CrashMode::Kill);
+        copy.crash_and_restart(SimulatedCrashMode::Kill);
         let mut paths = copy.paths();
         paths.retain(|path| path.starts_with("log/") || path.starts_with("snapshots/"));
         if paths.is_empty() {
@@ -330,7 +330,7 @@ impl Simulation {
     /// clock.
     fn corrupt_disk(&mut self, at: usize) {
         let rotten = self.machines[at].disk.deep_copy();
-        rotten.crash_and_restart(CrashMode::Kill);
+        rotten.crash_and_restart(SimulatedCrashMode::Kill);
         let log = rotten.paths().into_iter().find(|path| path.starts_with("log/"));
         let turned = log.is_some_and(|path| rotten.flip_bit(&path, FIRST_RECORD_AT, 0));
         if turned && self.lose_disk(at, "its disk has rotted", rotten) {
@@ -387,8 +387,8 @@ fn find_job_at_stage(applied_state: &State, stage: usize) -> Option<u64> {
     match stage {
         0 => applied_state.waiting.iter().next().copied(),
         1 => running(|job| job.commands.is_empty()),
-        2 => running(|job| job.open_commands().next().is_some()),
-        3 => running(|job| !job.commands.is_empty() && job.open_commands().next().is_none()),
+        2 => running(|job| job.unfinished_commands().next().is_some()),
+        3 => running(|job| !job.commands.is_empty() && job.unfinished_commands().next().is_none()),
         4 => applied_state.uncommitted.iter().next().copied(),
         _ => Some(applied_state.last_job)
             .filter(|job| *job > 0 && !applied_state.jobs.contains_key(job)),

@@ -18,7 +18,7 @@ use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::Rng;
-use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
 use tiebeam_replica::{OutgoingRaftMessage, RaftNodeInput, RaftRoleTermAndLeader, Role};
@@ -56,7 +56,7 @@ pub(super) struct Machine {
     applying: bool,
     saving: bool,
     reporting: bool,
-    pub(super) last_stop: CrashMode,
+    pub(super) last_stop: SimulatedCrashMode,
     /// The offset of the wall clock.
     pub(super) wall_offset_us: i64,
     /// The drift of the monotonic clock against true time, in parts per million.
@@ -105,7 +105,7 @@ impl Machine {
             applying: false,
             saving: false,
             reporting: false,
-            last_stop: CrashMode::Kill,
+            last_stop: SimulatedCrashMode::Kill,
             wall_offset_us: 0,
             drift_ppm: 0,
             drift_since_us: (0, 0),
@@ -398,7 +398,7 @@ impl Simulation {
             return;
         }
         let elders = applied_state
-            .earlier_voters(own)
+            .voters_joined_before(own)
             .filter(|older_member| answers(*older_member) && !refuses(*older_member));
         let older_member = elders.min();
         if let Some(to) = older_member {
@@ -442,9 +442,9 @@ impl Simulation {
                 self.drive_replica(at);
                 Ok(())
             }
-            Err(why) if machine.disk.crashed_at().is_some() || is_disk_error(&why) => {
+            Err(why) if machine.disk.triggered_crash_point().is_some() || is_disk_error(&why) => {
                 self.trace_node(at, || format!("could not start: {why}"));
-                let stop = CrashMode::Random(self.rng.next_u64());
+                let stop = SimulatedCrashMode::Random(self.rng.next_u64());
                 self.machines[at].disk.crash_and_restart(stop);
                 self.machines[at].life += 1;
                 self.schedule(1_000, Event::Restart(at));

@@ -19,7 +19,7 @@ use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
-use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 use tiebeam_replica::membership::RaftMemberChange;
 
 /// Polling interval of a membership change, in microseconds.
@@ -103,7 +103,7 @@ impl Simulation {
 
     /// Crashes the machine and empties its disk.
     fn wipe(&mut self, at: usize, why: &str) {
-        self.crash_process(at, why, Some(CrashMode::LoseAll));
+        self.crash_process(at, why, Some(SimulatedCrashMode::LoseAll));
         let machine = &mut self.machines[at];
         machine.disk = MemDisk::new();
         machine.programs.power_cut();

@@ -26,7 +26,7 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobPlan, JobSubmission, PlannedStateWrite};
 use tiebeam_executor::call_admission::{
     self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
-    JobReplanCounter, StartedJob, SubmitOutcome,
+    JobReplanCounter, JobSubmitOutcome, StartedJob,
 };
 use tiebeam_executor::commit_wait::{WaitForMembersToApply, uncommitted_change_index};
 use tiebeam_jobs::Job;
@@ -434,7 +434,7 @@ impl Simulation {
             TicketResult::Applied(index, answer) => (index, answer),
         };
         match call_admission::to_submit_outcome(answer) {
-            SubmitOutcome::Stale => {
+            JobSubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
                 match call.attempts.decide_retry_after_conflict(&call.view, &call.admitted.locks) {
@@ -446,12 +446,12 @@ impl Simulation {
                 }
                 self.machines[at].pipeline.calls.insert(number, call);
             }
-            SubmitOutcome::Refused(error) => {
+            JobSubmitOutcome::Refused(error) => {
                 self.release_locks(at, &mut call);
                 self.record_acked_index(index);
                 self.reply(call.client, call.attempt, Reply::Error(error));
             }
-            SubmitOutcome::Started(StartedJob { id, record }) => {
+            JobSubmitOutcome::Started(StartedJob { id, record }) => {
                 self.release_locks(at, &mut call);
                 self.record_acked_index(index);
                 let changed = record.as_ref().is_some_and(|r| r.result.result_revision.is_some());

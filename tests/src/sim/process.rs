@@ -22,14 +22,16 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_executor::Leadership;
-use tiebeam_executor::call_admission::ProposedJobLocks;
+use tiebeam_executor::call_admission::InFlightJobLocks;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::compaction::{CompactionPlanner, DurableHistoryRange, SnapshotPosition};
+use tiebeam_replica::compaction::{
+    DurableHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
+};
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::io_traits::{Disk, DiskError};
 use tiebeam_replica::membership::{Membership, RaftMemberChange};
-use tiebeam_replica::raft_log::{LogError, RaftLogWriter};
+use tiebeam_replica::raft_log::{RaftLogError, RaftLogWriter};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
@@ -71,7 +73,7 @@ pub(super) struct Process {
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
-    pub(super) inflight_locks: ProposedJobLocks,
+    pub(super) inflight_locks: InFlightJobLocks,
     pub(super) role: RaftRoleTermAndLeader,
     stamped_us: u64,
     since_snapshot: u64,
@@ -88,7 +90,7 @@ pub(super) struct Process {
     /// The log index that would survive a crash at this moment.
     pub(super) promised: u64,
     /// Decides which log prefix may be dropped.
-    pub(super) prefix: CompactionPlanner,
+    pub(super) prefix: RaftLogCompactionPlanner,
     /// The newest record of the last dropped prefix, pending an invariant check.
     pub(super) dropped: Option<u64>,
     replay_to: u64,
@@ -122,8 +124,8 @@ impl Process {
         let last = found.log.last_position().index;
         let membership = found.start.snapshot.membership.clone();
         let mark = found.start.snapshot.position;
-        let place = SnapshotPosition { index: mark.index, record: state.chain.index };
-        let prefix = CompactionPlanner::new(identity.raft, found.start.floor.index, place);
+        let place = SnapshotCompactionPoint { index: mark.index, record: state.chain.index };
+        let prefix = RaftLogCompactionPlanner::new(identity.raft, found.start.floor.index, place);
         let mut settings = RaftNodeSettings::new(identity.raft, nonce);
         if identity.plant == Some(InjectedBug::KeepHangingMaster) {
             settings.stall_ticks = u64::MAX;
@@ -143,7 +145,7 @@ impl Process {
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             waiters: BTreeMap::new(),
-            inflight_locks: ProposedJobLocks::default(),
+            inflight_locks: InFlightJobLocks::default(),
             stamped_us: now_us,
             since_snapshot: 0,
             fetched: None,
@@ -362,12 +364,12 @@ impl Process {
     }
 
     /// Fails only if the process has crashed. Other errors of log maintenance are ignored.
-    fn ignore_unless_crashed(&self, result: Result<(), LogError>) -> Result<(), Halt> {
+    fn ignore_unless_crashed(&self, result: Result<(), RaftLogError>) -> Result<(), Halt> {
         if result.is_err() { self.check_alive() } else { Ok(()) }
     }
 
     fn check_alive(&self) -> Result<(), Halt> {
-        if self.disk.crashed_at().is_some() { Err(Halt::Died) } else { Ok(()) }
+        if self.disk.triggered_crash_point().is_some() { Err(Halt::Died) } else { Ok(()) }
     }
 
     /// Passes a crash point.
@@ -538,11 +540,12 @@ impl Process {
         }
         // Offer the snapshot's own membership, which may differ from the current one.
         self.offer(meta, body);
-        let place = SnapshotPosition { index: mark.index, record: state.chain.index };
+        let place = SnapshotCompactionPoint { index: mark.index, record: state.chain.index };
         self.prefix.on_snapshot_taken(place);
         if self.identity.plant == Some(InjectedBug::DropLogUnasked) {
             // Fake a newer snapshot, so that compaction does not stop at the older of the last two.
-            self.prefix.on_snapshot_taken(SnapshotPosition { index: place.index + 1, ..place });
+            self.prefix
+                .on_snapshot_taken(SnapshotCompactionPoint { index: place.index + 1, ..place });
         }
         Ok(())
     }
@@ -552,7 +555,7 @@ impl Process {
         &mut self,
         held: BTreeMap<u64, DurableHistoryRange>,
     ) -> Result<(), Halt> {
-        self.prefix.on_durable_ranges(held);
+        self.prefix.set_durable_history_ranges(held);
         self.compact()
     }
 
@@ -563,7 +566,7 @@ impl Process {
             Some(InjectedBug::DropLogUnasked) => &alone,
             _ => &self.membership.voters,
         };
-        if let Some(place) = self.prefix.next_target(voters) {
+        if let Some(place) = self.prefix.take_compaction_target(voters) {
             self.crash_point("compact.before")?;
             self.dropped = self.dropped.max(Some(place.record));
             self.receive(RaftNodeInput::Compact { index: place.index });

@@ -21,7 +21,7 @@ use tiebeam_executor::job_function_driver::{
 };
 use tiebeam_executor::node_command_steps::{self, CommandGiveUpReason, CommandIntentOutcome};
 use tiebeam_executor::scheduler::{
-    NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerView,
+    NextSchedulerWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
 };
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
@@ -80,13 +80,13 @@ impl Simulation {
         let heard = self.member_view(at);
         let MonotonicAndClusterTime { now_us, clock_us } = self.read_clocks(at, &applied_state);
         let own = self.machines[at].identity.node;
-        let input = SchedulerView { own, leadership, state: &applied_state, now_us, clock_us };
+        let input = SchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
         let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
         let round = scheduler.next_actions(input, &heard);
         conducting.acts = round.actions.into();
-        if let NextWakeup::After(us) = round.wakeup {
+        if let NextSchedulerWakeup::After(us) = round.wakeup {
             conducting.rests_until_us = self.now_us + us;
         }
         self.run_scheduler_actions(at);
@@ -351,7 +351,7 @@ impl Simulation {
     ) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let next = node_command_steps::handle_intent_outcome(
+        let next = node_command_steps::decide_after_intent_proposal(
             &process.applied_state,
             sequence,
             proposal_outcome(response),

@@ -40,7 +40,7 @@ use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::RaftNodeInput;
-use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 
 /// Timeout of a script's waits, in microseconds.
 const PATIENCE_US: u64 = 120_000_000;
@@ -174,11 +174,13 @@ impl ScriptRunner {
         let now_us = simulation.now_us;
         let nodes = simulation.machines.len();
         match (verb, more) {
-            ("kill", []) => {
-                simulation.crash_process(at, "the process is killed", Some(CrashMode::Kill))
-            }
+            ("kill", []) => simulation.crash_process(
+                at,
+                "the process is killed",
+                Some(SimulatedCrashMode::Kill),
+            ),
             ("power", []) => {
-                simulation.crash_process(at, "the power is cut", Some(CrashMode::LoseAll))
+                simulation.crash_process(at, "the power is cut", Some(SimulatedCrashMode::LoseAll))
             }
             ("boot", []) => {
                 let started = simulation.restart(at);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{
-    CommandOutcomeKind, CommandResultAndOutput, CommandState, JournalEndLine,
+    CommandExitDetails, CommandOutcomeKind, CommandResultAndOutput, CommandState,
 };
 use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
@@ -108,7 +108,7 @@ impl Simulation {
     ) -> Result<Result<(), String>, Halt> {
         let disk = &mut self.machines[at].disk;
         let appended = append(disk, &journal_path(name), line);
-        if disk.crashed_at().is_some() {
+        if disk.triggered_crash_point().is_some() {
             return Err(Halt::Died);
         }
         Ok(appended.map_err(|error| error.to_string()))
@@ -230,7 +230,7 @@ impl Simulation {
         let how = *shim.end.get_or_insert(how);
         let key = (name.0, name.1.clone(), machine.identity.node);
         self.ledger.ended.insert(key, how.as_str());
-        let end = JournalEndLine {
+        let end = CommandExitDetails {
             result: how,
             status: (how == CommandOutcomeKind::Ok).then_some(0),
             signal: None,
@@ -261,7 +261,7 @@ impl Simulation {
 }
 
 /// Converts a journal's end line to the reported result. Simulated programs have no output.
-fn command_end(end: &JournalEndLine) -> CommandResultAndOutput {
+fn command_end(end: &CommandExitDetails) -> CommandResultAndOutput {
     CommandResultAndOutput {
         status: end.status,
         evidence: end.evidence.clone(),

@@ -25,7 +25,7 @@ use tiebeam_executor::command_result::CommandOutcomeKind;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
-use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
 use tiebeam_replica::membership::Membership;
 
 /// 2026-11-20, the wall clock at the beginning.
@@ -356,7 +356,7 @@ impl Simulation {
             Ok(()) => None,
         };
         for at in 0..self.machines.len() {
-            if let Some(point) = self.machines[at].disk.crashed_at() {
+            if let Some(point) = self.machines[at].disk.triggered_crash_point() {
                 self.counts.count_crash(&point);
                 self.crash_process(at, &format!("stopped at {point}"), None);
             }
@@ -521,8 +521,12 @@ impl Simulation {
             machine.paused_until_us = 0;
             machine.hangs_until_us = 0;
             machine.disk.set_capacity(None);
-            self.crash_process(at, "the power is cut for the last time", Some(CrashMode::LoseAll));
-            self.machines[at].disk.crash_and_restart(CrashMode::Kill);
+            self.crash_process(
+                at,
+                "the power is cut for the last time",
+                Some(SimulatedCrashMode::LoseAll),
+            );
+            self.machines[at].disk.crash_and_restart(SimulatedCrashMode::Kill);
             self.schedule(20_000, Event::Restart(at));
         }
     }

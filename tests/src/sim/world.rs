@@ -17,8 +17,8 @@ use tiebeam_executor::node_command_steps::{
     self, CommandGiveUpReason, CommandNodeLiveness, NextCommandStep,
 };
 use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{Clock, ClusterAccess, HistoryAccess, SecretsAccess};
-use tiebeam_jobs::environment_traits::{CommandRequest, DerivedSecret, SealedSecret};
+use tiebeam_jobs::environment_traits::{ClusterAccess, HistoryAccess, JobClock, SecretsAccess};
+use tiebeam_jobs::environment_traits::{CommandRequest, DerivedSecretHashAndNonce, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -67,7 +67,7 @@ impl LiveJobContext {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
-        CommandNodeLiveness::from_wait(
+        CommandNodeLiveness::from_offline_duration(
             online,
             self.now_us - since_us,
             1_000_000 * request.timeout_s,
@@ -156,7 +156,7 @@ impl SimWorld {
 }
 
 impl stub::StubWorld for SimWorld {
-    fn clock(&self) -> &dyn Clock {
+    fn clock(&self) -> &dyn JobClock {
         self
     }
 
@@ -217,7 +217,7 @@ impl stub::StubWorld for SimWorld {
         self.newest.clone()
     }
 
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_steps::find_unrequested_logged_command(
             &self.newest,
             self.live.as_ref()?.job.sequence,
@@ -261,9 +261,9 @@ impl stub::StubSecrets for SimWorld {
         Ok(SealedSecret { text: seal(&plain), digest: format!("sha256:{}", digest(&salted)) })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
         let hash = digest(&format!("{purpose} {subject} {}", self.nonce));
-        DerivedSecret { hash, nonce: self.nonce.clone() }
+        DerivedSecretHashAndNonce { hash, nonce: self.nonce.clone() }
     }
 
     fn certificates(&self) -> Value {
@@ -294,7 +294,7 @@ impl stub::StubHistory for SimWorld {
         Ok(None)
     }
 
-    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+    fn previous_successful_job(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 }
@@ -316,7 +316,12 @@ impl stub::StubCluster for SimWorld {
         json!({"ok": true})
     }
 
-    fn wait_published(&self, _node: u32, _revision: u64, _timeout_s: u64) -> BoxFuture<bool> {
+    fn wait_for_config_published(
+        &self,
+        _node: u32,
+        _revision: u64,
+        _timeout_s: u64,
+    ) -> BoxFuture<bool> {
         Box::pin(async { true })
     }
 

@@ -5,7 +5,7 @@
 //! string, the content replaces the placeholder. Standard input is read only once, even if it is
 //! named several times.
 
-use super::job_params::{CliJobParamsByName, ParamValue};
+use super::job_params::{CliJobParamValue, CliJobParamsByName};
 use crate::cli::output::cli_error::CliError;
 use base64::Engine;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ pub fn expand_file_placeholders(
 ) -> Result<(), CliError> {
     for given in into.values_mut() {
         if expand_value_placeholders(&mut given.value, contents)? {
-            *given = ParamValue::from_json(std::mem::take(&mut given.value));
+            *given = CliJobParamValue::from_json(std::mem::take(&mut given.value));
         }
     }
     Ok(())
@@ -101,7 +101,7 @@ fn expand_value_placeholders(
             // YAML parses an unquoted `{< file}` as a mapping with the key `< file` and a null
             // value.
             if let Some(name) = unquoted_placeholder_file_name(map) {
-                *value = content_to_json(contents.read(&name)?);
+                *value = bytes_to_string_or_base64(contents.read(&name)?);
                 return Ok(true);
             }
             map.values_mut()
@@ -127,7 +127,7 @@ fn expand_string_placeholders(
     while let Some((before, name, after)) = next_placeholder(rest) {
         let content = contents.read(name)?;
         if !any && before.is_empty() && after.is_empty() {
-            return Ok(Some(content_to_json(content)));
+            return Ok(Some(bytes_to_string_or_base64(content)));
         }
         let content = String::from_utf8(content).map_err(|_| {
             CliError::usage(format!(
@@ -151,7 +151,7 @@ fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     (!name.is_empty()).then_some((before, name, after))
 }
 
-fn content_to_json(content: Vec<u8>) -> Value {
+fn bytes_to_string_or_base64(content: Vec<u8>) -> Value {
     String::from_utf8(content).map_or_else(
         |error| {
             let engine = base64::engine::general_purpose::STANDARD;

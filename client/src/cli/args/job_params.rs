@@ -25,7 +25,7 @@ use tiebeam_proto::yaml::{self, Content, Node};
 
 /// A parameter's value.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ParamValue {
+pub struct CliJobParamValue {
     /// The value as parsed from YAML or JSON.
     pub value: Value,
     /// The spelling of a plain scalar. For `8.10`, `value` is the number 8.1 and this is `8.10`.
@@ -37,27 +37,27 @@ pub struct ParamValue {
     pub error: Option<String>,
 }
 
-impl ParamValue {
+impl CliJobParamValue {
     /// Wraps a JSON value that has no source text.
-    pub fn from_json(value: Value) -> ParamValue {
-        ParamValue { value, text: None, source: None, error: None }
+    pub fn from_json(value: Value) -> CliJobParamValue {
+        CliJobParamValue { value, text: None, source: None, error: None }
     }
 
-    fn from_node(node: Node, source: Rc<str>) -> ParamValue {
+    fn from_node(node: Node, source: Rc<str>) -> CliJobParamValue {
         let text = node.typed().map(str::to_owned);
         let (value, wrong) = match node.to_value() {
             Ok(value) => (value, None),
             Err(error) => (Value::Null, Some(error.to_string())),
         };
-        ParamValue { value, text, source: Some((node, source)), error: wrong }
+        CliJobParamValue { value, text, source: Some((node, source)), error: wrong }
     }
 
     /// Converts the scalars at and below these JSON pointers to strings, spelled as the user
     /// entered them.
-    pub fn preserve_strings_at(&mut self, pointers: &[String]) {
+    pub fn keep_scalars_as_strings(&mut self, pointers: &[String]) {
         if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
             node.keep_strings(pointers);
-            *self = ParamValue::from_node(node, source);
+            *self = CliJobParamValue::from_node(node, source);
         }
     }
 
@@ -81,7 +81,7 @@ impl ParamValue {
 }
 
 /// Parameters by name.
-pub type CliJobParamsByName = BTreeMap<String, ParamValue>;
+pub type CliJobParamsByName = BTreeMap<String, CliJobParamValue>;
 
 /// Parses inline parameters from command-line words.
 ///
@@ -94,16 +94,16 @@ pub fn parse_inline_params(words: &[String]) -> Result<CliJobParamsByName, CliEr
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
         // Only the first word selects the syntax, so `nodes: rack=r1` is a single parameter.
         Some(first) if split_assignment(first).is_some() => parse_assignments(words),
-        Some(_) => parse_pairs(words),
+        Some(_) => parse_name_value_pairs(words),
     }
 }
 
-fn parse_pairs(words: &[String]) -> Result<CliJobParamsByName, CliError> {
+fn parse_name_value_pairs(words: &[String]) -> Result<CliJobParamsByName, CliError> {
     let mut pairs: Vec<(String, Vec<String>)> = Vec::new();
     for word in words {
         let open = pairs.last().is_some_and(|(_, value)| has_unclosed_delimiter(&value.join(" ")));
         let after_name = pairs.last().is_some_and(|(_, value)| value.is_empty());
-        let pair = if open { None } else { parse_pair(word, after_name) };
+        let pair = if open { None } else { parse_name_value_word(word, after_name) };
         match (pair, pairs.last_mut()) {
             (Some((name, value)), _) => {
                 pairs.push((name, value.into_iter().map(str::to_owned).collect()));
@@ -128,7 +128,7 @@ fn parse_pairs(words: &[String]) -> Result<CliJobParamsByName, CliError> {
 /// Parses a command-line word of the form `name:` or `name: value`. If `after_name` is set, the
 /// previous word was a parameter name. A word of the form `name: value` is then that parameter's
 /// value, and `None` is returned.
-fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
+fn parse_name_value_word(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
     if let Some(name) = word.strip_suffix(':').filter(|name| is_param_name(name)) {
         return Some((name.to_owned(), None));
     }
@@ -147,7 +147,8 @@ pub fn ends_in_unclosed_value(words: &[String]) -> bool {
     let mut value: Option<String> = None;
     for word in words {
         let open = value.as_deref().is_some_and(has_unclosed_delimiter);
-        let pair = if open { None } else { parse_pair(word, value.as_deref() == Some("")) };
+        let pair =
+            if open { None } else { parse_name_value_word(word, value.as_deref() == Some("")) };
         value = Some(match (pair, value) {
             (Some((_, begun)), _) => begun.unwrap_or_default().to_owned(),
             (None, Some(before)) if !before.is_empty() => format!("{before} {word}"),
@@ -193,9 +194,9 @@ fn has_unclosed_delimiter(value: &str) -> bool {
 ///
 /// # Errors
 /// The value starts like YAML but is not valid YAML.
-pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, CliError> {
+pub fn parse_value(name: &str, words: &[String]) -> Result<CliJobParamValue, CliError> {
     if words.is_empty() {
-        return Ok(ParamValue::from_json(Value::Null));
+        return Ok(CliJobParamValue::from_json(Value::Null));
     }
     let text = words.join(" ");
     let node = yaml::read_value(&text).map_err(|error| {
@@ -205,14 +206,14 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, CliError>
         )
     })?;
     let Content::Scalar { value, text: typed } = node.content.clone() else {
-        return Ok(ParamValue::from_node(node, text.into()));
+        return Ok(CliJobParamValue::from_node(node, text.into()));
     };
     if typed != text {
-        return Ok(ParamValue::from_node(node, text.into()));
+        return Ok(CliJobParamValue::from_node(node, text.into()));
     }
     // A bare word keeps its spelling, in case the job expects a string.
-    let given = ParamValue::from_node(node, text.as_str().into());
-    Ok(ParamValue { text: Some(text), error: value.err(), ..given })
+    let given = CliJobParamValue::from_node(node, text.as_str().into());
+    Ok(CliJobParamValue { text: Some(text), error: value.err(), ..given })
 }
 
 /// Reads one YAML mapping.
@@ -229,17 +230,17 @@ pub fn parse_yaml(text: &str) -> Result<CliJobParamsByName, CliError> {
     match yaml::read(text).map_err(|error| bad(error.to_string()))? {
         None => Ok(CliJobParamsByName::new()),
         Some(node) => {
-            mapping_to_params(node, text).ok_or_else(|| bad("it is something else".to_owned()))
+            yaml_mapping_to_params(node, text).ok_or_else(|| bad("it is something else".to_owned()))
         }
     }
 }
 
-fn mapping_to_params(node: Node, source: &str) -> Option<CliJobParamsByName> {
+fn yaml_mapping_to_params(node: Node, source: &str) -> Option<CliJobParamsByName> {
     let Content::Map(members) = node.content else { return None };
     let source = Rc::<str>::from(source);
     let given = members
         .into_iter()
-        .map(|(name, node)| (name.text, ParamValue::from_node(node, source.clone())));
+        .map(|(name, node)| (name.text, CliJobParamValue::from_node(node, source.clone())));
     Some(given.collect())
 }
 
@@ -250,7 +251,7 @@ fn mapping_to_params(node: Node, source: &str) -> Option<CliJobParamsByName> {
 pub fn parse_json_params(text: &str) -> Result<CliJobParamsByName, CliError> {
     let bad = |error: &str| CliError::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
-    mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
+    yaml_mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
 }
 
 /// Adds the parameters in `more` to `into`.
@@ -267,7 +268,7 @@ pub fn merge_params(
 fn insert_unique_param(
     into: &mut CliJobParamsByName,
     name: String,
-    given: ParamValue,
+    given: CliJobParamValue,
 ) -> Result<(), CliError> {
     if into.contains_key(&name) {
         return Err(CliError::usage(format!("the parameter `{name}` is given twice")));
@@ -292,7 +293,7 @@ fn parse_assignments(words: &[String]) -> Result<CliJobParamsByName, CliError> {
                 .map_or(word.clone(), |(name, value)| format!("{name}: {value}")),
         );
     }
-    parse_pairs(&pairs)
+    parse_name_value_pairs(&pairs)
 }
 
 #[cfg(test)]
@@ -309,9 +310,9 @@ mod tests {
         Value::Object(map.collect())
     }
 
-    fn as_strings(given: &ParamValue) -> Value {
+    fn as_strings(given: &CliJobParamValue) -> Value {
         let mut given = given.clone();
-        given.preserve_strings_at(&[String::new()]);
+        given.keep_scalars_as_strings(&[String::new()]);
         given.into_value("p").unwrap()
     }
 

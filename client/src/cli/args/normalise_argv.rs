@@ -41,7 +41,7 @@ pub fn normalise_arguments(
         words.insert(1, "exec".to_owned());
     }
     let Some(at) = subcommand_index(&words, root) else { return Ok(words) };
-    join_job_name(&mut words, at, root);
+    join_noun_and_verb(&mut words, at, root);
     // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
     if words.get(at).is_some_and(is_job) {
@@ -54,15 +54,17 @@ pub fn normalise_arguments(
         words.extend(rest);
         return Ok(words);
     };
-    let (options, inline) = split_options(rest, &[root, command]);
+    let (options, inline) = split_options_from_params(rest, &[root, command]);
     let is_help = |word: &String| word == "--help" || word == "-h";
     if let Some(job) = inline.first().filter(|job| job.contains('_'))
         && options.iter().any(is_help)
     {
         words.truncate(at);
         words.extend(["help".to_owned(), job.clone()]);
-        words
-            .extend(filter_global_options(options.into_iter().filter(|word| !is_help(word)), root));
+        words.extend(keep_only_global_options(
+            options.into_iter().filter(|word| !is_help(word)),
+            root,
+        ));
         return Ok(words);
     }
     words.extend(options);
@@ -72,7 +74,7 @@ pub fn normalise_arguments(
 }
 
 /// Turns `node list` into `node_list`. A mistyped command is left to clap, which suggests one.
-fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
+fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) {
     let Some([noun, verb]) = words.get(at..at + 2) else { return };
     let is_word = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_lowercase())
@@ -94,7 +96,7 @@ fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
 }
 
 /// Keeps the options that every command takes, with their values.
-fn filter_global_options(
+fn keep_only_global_options(
     mut words: impl Iterator<Item = String>,
     root: &clap::Command,
 ) -> Vec<String> {
@@ -129,7 +131,10 @@ enum OptionArity {
     NextWord,
 }
 
-fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<String>) {
+fn split_options_from_params(
+    rest: Vec<String>,
+    known: &[&clap::Command],
+) -> (Vec<String>, Vec<String>) {
     let mut options = Vec::new();
     let mut inline = Vec::<String>::new();
     let mut rest = rest.into_iter();

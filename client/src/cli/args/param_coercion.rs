@@ -4,7 +4,7 @@
 //! other types. The job's declaration decides which type was meant. A value that fits no declared
 //! type is sent unchanged, because the daemon's error names the field and the type more precisely.
 
-use super::job_params::{CliJobParamsByName, ParamValue};
+use super::job_params::{CliJobParamValue, CliJobParamsByName};
 use crate::cli::output::cli_error::CliError;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
@@ -21,8 +21,8 @@ pub fn preserve_declared_strings(
     let mut warnings = Vec::new();
     for (name, given) in parameters {
         let Some(declared) = job.parameters.get(name) else { continue };
-        let pointers = string_field_pointers(job, name, declared);
-        given.preserve_strings_at(&pointers);
+        let pointers = json_pointers_to_strings(job, name, declared);
+        given.keep_scalars_as_strings(&pointers);
         let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
         if is_container && !declared.secret {
             let found = given.ambiguous_number_warnings(&pointers);
@@ -32,7 +32,7 @@ pub fn preserve_declared_strings(
     warnings
 }
 
-fn string_field_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
+fn json_pointers_to_strings(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
     // An older daemon's schema has no `x-strings`.
     if declared.texts {
         return vec![String::new()];
@@ -57,7 +57,11 @@ pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<
     Ok(Value::Object(params))
 }
 
-fn coerce_value(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, CliError> {
+fn coerce_value(
+    given: CliJobParamValue,
+    declared: &Parameter,
+    name: &str,
+) -> Result<Value, CliError> {
     let types = &declared.types;
     if given.error.is_some() {
         let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));
@@ -102,7 +106,7 @@ fn matches_type(value: &Value, wanted: &str) -> bool {
     }
 }
 
-fn convert_to_type(given: &ParamValue, wanted: &str) -> Option<Value> {
+fn convert_to_type(given: &CliJobParamValue, wanted: &str) -> Option<Value> {
     match (wanted, &given.value) {
         ("str" | "string", Value::Bool(_) | Value::Number(_)) => {
             Some(json!(given.text.clone().unwrap_or_else(|| given.value.to_string())))
@@ -193,7 +197,7 @@ mod tests {
     fn a_secret_loses_the_line_end_of_its_file() {
         let declared =
             Parameter { types: vec!["str".into()], secret: true, ..Parameter::default() };
-        let given = ParamValue::from_json(json!("pw\n"));
+        let given = CliJobParamValue::from_json(json!("pw\n"));
         assert_eq!(coerce_value(given, &declared, "p").unwrap(), json!("pw"));
     }
 }

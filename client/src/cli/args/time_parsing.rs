@@ -13,7 +13,7 @@ const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)
 /// # Errors
 /// The input is not a recognised time.
 pub fn parse_time(text: &str) -> Result<String, CliError> {
-    match resolve_time(text, &ZonedDateTime::now()) {
+    match parse_time_relative_to(text, &ZonedDateTime::now()) {
         Some(time) => Ok(time),
         None => Err(CliError::usage_with_hint(
             format!("{text:?} is no time"),
@@ -22,7 +22,7 @@ pub fn parse_time(text: &str) -> Result<String, CliError> {
     }
 }
 
-fn resolve_time(text: &str, now: &ZonedDateTime) -> Option<String> {
+fn parse_time_relative_to(text: &str, now: &ZonedDateTime) -> Option<String> {
     let text = text.trim();
     if text.parse::<Timestamp>().is_ok() {
         return Some(text.to_owned());
@@ -80,10 +80,10 @@ mod tests {
             ("90 s ago", "2026-12-22T01:28:30Z"),
             ("1w", "2026-12-15T01:30:00Z"),
         ] {
-            assert_eq!(resolve_time(text, &now).as_deref(), Some(means), "{text}");
+            assert_eq!(parse_time_relative_to(text, &now).as_deref(), Some(means), "{text}");
         }
         for text in ["", "5", "-1h", "h", "1x", "tomorrow?", "99999999999999999w"] {
-            assert_eq!(resolve_time(text, &now), None, "{text}");
+            assert_eq!(parse_time_relative_to(text, &now), None, "{text}");
         }
         assert!(parse_time("soon").unwrap_err().to_string().contains("soon"));
     }

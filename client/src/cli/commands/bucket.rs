@@ -2,11 +2,11 @@
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::byte_counts::{TransferProgressBar, format_bytes};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
+use crate::cli::output::sizes_and_transfer_bar::{TransferProgressBar, format_bytes};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -73,7 +73,7 @@ impl RunnableSubcommand for BucketCommand {
     }
 }
 
-fn print_transfer(session: &CliSession, path: &str, bytes: u64) -> Result<(), CliError> {
+fn print_transferred_size(session: &CliSession, path: &str, bytes: u64) -> Result<(), CliError> {
     match session.screen.json {
         true => session.print_value(&json!({"path": path, "bytes": bytes})),
         false => session.print_value(&json!(format!("{path}: {}", format_bytes(bytes)))),
@@ -97,7 +97,7 @@ fn put(session: &mut CliSession, from: &Path, to: &str) -> Result<(), CliError> 
         session.client()?.upload(from, &path, progress)?
     };
     drop(bar);
-    print_transfer(session, &path, bytes)
+    print_transferred_size(session, &path, bytes)
 }
 
 fn get(session: &mut CliSession, from: &str, to: &Path) -> Result<(), CliError> {
@@ -125,10 +125,14 @@ fn get(session: &mut CliSession, from: &str, to: &Path) -> Result<(), CliError> 
     let renamed =
         written.and_then(|bytes| fs::rename(&partial, &real).map_err(failed).and(Ok(bytes)));
     let bytes = renamed.inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    print_transfer(session, &target.to_string_lossy(), bytes)
+    print_transferred_size(session, &target.to_string_lossy(), bytes)
 }
 
-fn read_job(session: &mut CliSession, job: &str, params: Value) -> Result<Value, CliError> {
+fn run_read_only_job(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+) -> Result<Value, CliError> {
     let result = session.client()?.run(job, params, &StartOptions::volatile())?;
     Ok(result.result_output.unwrap_or_default())
 }
@@ -146,16 +150,16 @@ fn render_list(
     screen.render_table(header, &Vec::from_iter(rows.iter().map(plain)))
 }
 
-fn text_of(value: &Value) -> String {
+fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
 fn list_buckets(session: &mut CliSession) -> Result<(), CliError> {
-    let info = read_job(session, "bucketfs_info", json!({}))?;
+    let info = run_read_only_job(session, "bucketfs_info", json!({}))?;
     let buckets = info["buckets"].as_object().into_iter().flat_map(|all| all.values().cloned());
     let cells = |bucket: &Value| {
         let access = if bucket["public"] == true { "public" } else { "private" };
-        vec![text_of(&bucket["name"]), access.to_owned()]
+        vec![string_or_empty(&bucket["name"]), access.to_owned()]
     };
     session.print(&render_list(&session.screen, buckets.collect(), &["bucket", "access"], cells))
 }
@@ -164,7 +168,7 @@ fn list_files(session: &mut CliSession, prefix: &str) -> Result<(), CliError> {
     let mut files: Vec<Value> = Vec::new();
     loop {
         let after = files.last().map(|file| &file["path"]);
-        match read_job(session, "file_list", json!({"path": prefix, "after": after}))? {
+        match run_read_only_job(session, "file_list", json!({"path": prefix, "after": after}))? {
             Value::Array(page) if !page.is_empty() => files.extend(page),
             _ => break,
         }
@@ -178,7 +182,7 @@ pub fn render_file_table(files: Vec<Value>, screen: &OutputSettings) -> String {
     let cells = |file: &Value| {
         let bytes = file["bytes"].as_u64().unwrap_or(0);
         let size = if is_terminal { format_bytes(bytes) } else { bytes.to_string() };
-        vec![text_of(&file["path"]), size, text_of(&file["job"])]
+        vec![string_or_empty(&file["path"]), size, string_or_empty(&file["job"])]
     };
     render_list(screen, files, &["path", "size", "job"], cells)
 }

@@ -26,7 +26,7 @@ impl RunnableSubcommand for CancelJobCommand {
         session.print(&render_cancel_result(answer, &session.screen))?;
         if answer == Cancelled::TooLate {
             let job = &self.job;
-            session.print_note(&format!(
+            session.print_note_to_stderr(&format!(
                 "job {job} had ended already; `tiebeam show {job}` reports its outcome"
             ));
             return Ok(CliExitStatus::JobFailed);

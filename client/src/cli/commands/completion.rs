@@ -158,7 +158,7 @@ pub struct CompleteWordsCommand {
 impl RunnableSubcommand for CompleteWordsCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
-        let Some(words) = without_options(rejoin_colons(&self.words)) else {
+        let Some(words) = strip_option_words(rejoin_colons(&self.words)) else {
             return Ok(CliExitStatus::Ok);
         };
         let client = session.client()?;
@@ -188,7 +188,7 @@ fn rejoin_colons(words: &[String]) -> Vec<String> {
 
 /// Removes options, and returns the job, its parameters and the word being typed. Returns `None` if
 /// that word is an option's value.
-fn without_options(words: Vec<String>) -> Option<Vec<String>> {
+fn strip_option_words(words: Vec<String>) -> Option<Vec<String>> {
     let known = global_options::GlobalCliOptions::augment_args(exec::ExecJobCommand::command());
     let takes_value = |flag: &str| {
         known.get_arguments().any(|argument| {
@@ -206,7 +206,7 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
         if takes_value(word) {
             let value = rest.next()?;
             job = job.or(matches!(word.as_str(), "-c" | "--job").then(|| value.clone()));
-        } else if !word.starts_with('-') || ends_with_key(&kept) {
+        } else if !word.starts_with('-') || ends_with_param_name(&kept) {
             kept.push(word.clone());
         }
     }
@@ -214,7 +214,7 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
 }
 
 /// Whether the last word is `name:`. The next word is then a value, even if it starts with a minus.
-fn ends_with_key(words: &[String]) -> bool {
+fn ends_with_param_name(words: &[String]) -> bool {
     words.last().is_some_and(|word| is_param_key(word))
 }
 
@@ -225,7 +225,7 @@ fn complete_job_names(jobs: &[String], typed: &str) -> Vec<String> {
 /// Lists the matching parameters that are not given yet, mandatory ones first. Returns none where a
 /// value is expected.
 fn complete_parameters(job: &JobDescription, before: &[String], typed: &str) -> Vec<String> {
-    if ends_with_key(before) {
+    if ends_with_param_name(before) {
         return Vec::new();
     }
     let given = |name: &str| before.iter().any(|word| word.strip_suffix(':') == Some(name));
@@ -267,7 +267,7 @@ mod tests {
             (&[], None),
         ] {
             let left = left.map(strings);
-            assert_eq!(without_options(strings(words)), left, "{words:?}");
+            assert_eq!(strip_option_words(strings(words)), left, "{words:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use tiebeam_proto::ResultObject;
 
 #[derive(clap::Args, Clone, Debug)]
-struct UnconfirmedJobArgs {
+struct ConfirmOrRevertArgs {
     /// The job that made the change; `tiebeam status` lists those that wait
     #[arg(value_name = "ID")]
     job: String,
@@ -21,7 +21,7 @@ struct UnconfirmedJobArgs {
     reason: Option<String>,
 }
 
-impl UnconfirmedJobArgs {
+impl ConfirmOrRevertArgs {
     fn run(self, name: &str, session: &mut CliSession) -> Result<ResultObject, CliError> {
         let options = StartOptions { reason: self.reason, ..StartOptions::default() };
         super::config::run_job(session, name, json!({"job_id": self.job}), &options)
@@ -33,12 +33,12 @@ impl UnconfirmedJobArgs {
 #[command(name = "confirm")]
 pub struct ConfirmCommand {
     #[command(flatten)]
-    change: UnconfirmedJobArgs,
+    change: ConfirmOrRevertArgs,
 }
 
 impl RunnableSubcommand for ConfirmCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let text = render_confirmation(&self.change.job, &session.screen);
+        let text = render_confirmed_job_id(&self.change.job, &session.screen);
         self.change.run("config_confirm", session)?;
         session.print_result(&text)?;
         Ok(CliExitStatus::Ok)
@@ -46,7 +46,7 @@ impl RunnableSubcommand for ConfirmCommand {
 }
 
 /// Renders the id of the job whose change is kept.
-pub fn render_confirmation(job: &str, screen: &OutputSettings) -> String {
+pub fn render_confirmed_job_id(job: &str, screen: &OutputSettings) -> String {
     screen.render_value(&json!({"confirmed": job}))
 }
 
@@ -55,7 +55,7 @@ pub fn render_confirmation(job: &str, screen: &OutputSettings) -> String {
 #[command(name = "revert")]
 pub struct RevertCommand {
     #[command(flatten)]
-    change: UnconfirmedJobArgs,
+    change: ConfirmOrRevertArgs,
 }
 
 impl RunnableSubcommand for RevertCommand {

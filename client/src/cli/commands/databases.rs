@@ -2,11 +2,11 @@
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::byte_counts::format_bytes;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
+use crate::cli::output::sizes_and_transfer_bar::format_bytes;
 use crate::cli::session::CliSession;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -37,19 +37,19 @@ struct DatabaseInfoOutput {
     failover_ready: bool,
     problems: Vec<String>,
     last_backup: Option<String>,
-    instances: Vec<InstanceInfoOutput>,
-    config: ActiveNodesOutput,
+    instances: Vec<DatabaseInstanceRoleAndLag>,
+    config: DatabaseNodeSlots,
 }
 
 #[derive(Deserialize)]
-struct InstanceInfoOutput {
+struct DatabaseInstanceRoleAndLag {
     role: String,
     lag_bytes: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ActiveNodesOutput {
+struct DatabaseNodeSlots {
     active: Vec<u32>,
     vacancies: usize,
 }

@@ -59,7 +59,7 @@ fn parse_where_condition(text: &str) -> Result<(String, Value), &'static str> {
 impl RunnableSubcommand for DevicesCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let DevicesCommand { devices, checks, conditions, all, max_age, import } = self;
-        if let Some(file) = import.file_argument(&devices, session)? {
+        if let Some(file) = import.detect_import_file(&devices, session)? {
             return import.run(file, session);
         }
         let is_overview = !all && devices.is_empty() && checks.is_empty() && conditions.is_empty();
@@ -95,8 +95,8 @@ pub fn render_device_table(table: &Value, is_overview: bool, screen: &OutputSett
         (0, 0) if is_overview => "no devices yet: see `tiebeam help device_set`\n".to_owned(),
         (0, 0) => "no device fits\n".to_owned(),
         (0, _) => format!("nothing is wrong: {fine} {are_up}\n"),
-        (_, 0) => text + &render_status_reasons(shown, screen),
-        _ => format!("{text}{fine} more {are_up}\n{}", render_status_reasons(shown, screen)),
+        (_, 0) => text + &render_problem_explanations(shown, screen),
+        _ => format!("{text}{fine} more {are_up}\n{}", render_problem_explanations(shown, screen)),
     }
 }
 
@@ -111,7 +111,7 @@ fn styled_cell(value: &Value) -> (String, TextColour) {
 }
 
 /// Renders one line per distinct explanation, with the devices that it applies to.
-fn render_status_reasons(rows: &[Value], screen: &OutputSettings) -> String {
+fn render_problem_explanations(rows: &[Value], screen: &OutputSettings) -> String {
     let mut lines: Vec<(&str, Vec<&str>)> = Vec::new();
     for (why, name) in rows.iter().filter_map(|r| r["why"].as_str().zip(r["device"].as_str())) {
         match lines.iter_mut().find(|(known, _)| *known == why) {
@@ -123,7 +123,8 @@ fn render_status_reasons(rows: &[Value], screen: &OutputSettings) -> String {
         let (named, others) = names.split_at(names.len().min(NAMED_MAX));
         let more =
             if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        screen.dim(&screen.escape_line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
+        screen.dim(&screen.escape_to_single_line(&format!("{}{more}: {why}", named.join(", "))))
+            + "\n"
     };
     lines.into_iter().map(line).collect()
 }

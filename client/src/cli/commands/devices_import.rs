@@ -51,7 +51,7 @@ impl DeviceImportArgs {
     ///
     /// # Errors
     /// An option of the import is given without a file.
-    pub fn file_argument<'a>(
+    pub fn detect_import_file<'a>(
         &self,
         words: &'a [String],
         session: &mut CliSession,
@@ -131,17 +131,18 @@ impl DeviceImportArgs {
         }
         let mut results = DeviceNamesByImportResult::new();
         for piece in &pieces {
-            let result = send(piece, false).inspect_err(|_| self.roll_back(&results, session))?;
+            let result =
+                send(piece, false).inspect_err(|_| self.remove_added_devices(&results, session))?;
             session.print_warnings(result.result_warnings);
             add_chunk_result(&mut results, &result.result_output.unwrap_or_default());
         }
-        session.print_result(&session.screen.render_value(&merged_output(&results)))?;
+        session.print_result(&session.screen.render_value(&summarize_chunk_results(&results)))?;
         Ok(CliExitStatus::Ok)
     }
 
     /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
     /// chunks may collide or be too large in total.
-    fn roll_back(&self, results: &DeviceNamesByImportResult, session: &mut CliSession) {
+    fn remove_added_devices(&self, results: &DeviceNamesByImportResult, session: &mut CliSession) {
         let folded = |key| {
             results.get(key).map(|all| hostlist::compress_names(all.iter().map(String::as_str)))
         };
@@ -151,12 +152,15 @@ impl DeviceImportArgs {
                 client.run("device_remove", params, &self.start_options(false)).is_ok()
             };
             if !session.client().is_ok_and(remove) {
-                session.print_note(&format!("these devices were added before the error: {added}"));
+                session.print_note_to_stderr(&format!(
+                    "these devices were added before the error: {added}"
+                ));
             }
         }
         if let Some(changed) = folded("changed") {
-            session
-                .print_note(&format!("these devices got new fields before the error: {changed}"));
+            session.print_note_to_stderr(&format!(
+                "these devices got new fields before the error: {changed}"
+            ));
         }
     }
 }
@@ -209,7 +213,7 @@ fn add_chunk_result(results: &mut DeviceNamesByImportResult, output: &Value) {
 }
 
 /// Formats the merged results like the output of a single `device_import` job.
-fn merged_output(results: &DeviceNamesByImportResult) -> Value {
+fn summarize_chunk_results(results: &DeviceNamesByImportResult) -> Value {
     let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
     let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});
     for (key, names) in results {

@@ -45,7 +45,7 @@ pub struct ExecJobCommand {
 
 impl RunnableSubcommand for ExecJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let (name, words) = self.invocation.split_job_name()?;
+        let (name, words) = self.invocation.job_name_and_param_words()?;
         // `confd_client` accepts `list` and `help` in place of a job name.
         match name {
             "list" => return help::print_job_names(session),

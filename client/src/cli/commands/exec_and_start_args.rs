@@ -59,7 +59,7 @@ impl JobInvocationArgs {
     ///
     /// # Errors
     /// No job is named.
-    pub fn split_job_name(&self) -> Result<(&str, &[String]), CliError> {
+    pub fn job_name_and_param_words(&self) -> Result<(&str, &[String]), CliError> {
         match (&self.job, self.words.split_first()) {
             (Some(job), _) => Ok((job, &self.words)),
             (None, Some((job, rest))) => Ok((job, rest)),
@@ -92,7 +92,7 @@ impl JobInvocationArgs {
     /// # Errors
     /// The parameters cannot be parsed, or one is given twice.
     pub fn parameters(&self) -> Result<CliJobParamsByName, CliError> {
-        let (_, inline) = self.split_job_name()?;
+        let (_, inline) = self.job_name_and_param_words()?;
         let mut parameters = job_params::parse_inline_params(inline)?;
         if let Some(yaml) = &self.yaml {
             job_params::merge_params(&mut parameters, job_params::parse_yaml(yaml)?)?;
@@ -112,7 +112,7 @@ impl JobInvocationArgs {
         &self,
         session: &mut CliSession,
     ) -> Result<(String, Value), CliError> {
-        let (name, _) = self.split_job_name()?;
+        let (name, _) = self.job_name_and_param_words()?;
         let mut parameters = self.parameters()?;
         if parameters.is_empty() {
             return Ok((name.to_owned(), Value::Null));

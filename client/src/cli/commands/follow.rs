@@ -2,11 +2,11 @@
 
 use super::result_printer;
 use super::subcommand_trait::RunnableSubcommand;
-use crate::cli::output::child_jobs::ChildJobProgressLines;
+use crate::cli::output::child_jobs::ChildJobProgressTracker;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, TextColour, colour_for_status};
 use crate::cli::output::progress_bar::{self, JobProgressBar, POLL_INTERVAL};
 use crate::cli::session::CliSession;
 use crate::error::Error;
@@ -50,14 +50,14 @@ impl RunnableSubcommand for FollowCommand {
             return self.follow_events(session);
         }
         let parts = (self.parts || session.screen.terminal && !session.screen.json)
-            .then(ChildJobProgressLines::default);
+            .then(ChildJobProgressTracker::default);
         follow_job(&session.job_id_or_newest(self.job)?, parts, session)
     }
 }
 
 fn follow_job(
     job: &str,
-    mut parts: Option<ChildJobProgressLines>,
+    mut parts: Option<ChildJobProgressTracker>,
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
@@ -107,7 +107,9 @@ impl FollowCommand {
             match event {
                 Ok(event) => session.print(&render_event(&event.value, &session.screen))?,
                 Err(Error::EventGap { from }) => {
-                    session.print_note(&format!("warning: events before {from} may be missing"));
+                    session.print_note_to_stderr(&format!(
+                        "warning: events before {from} may be missing"
+                    ));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -128,33 +130,36 @@ pub fn render_event(event: &Value, screen: &OutputSettings) -> String {
             let colon = if outcome.is_empty() { "" } else { ": " };
             let line =
                 format!("{} {} {}{colon}{outcome}", text("job"), text("name"), text("stage"));
-            (line, status_tone(outcome))
+            (line, colour_for_status(outcome))
         }
         "command" => {
             let job = text("job");
             let command = text("command");
             let result = text("result");
-            (format!("{job} {command} on node {}: {result}", event["node"]), status_tone(result))
+            (
+                format!("{job} {command} on node {}: {result}", event["node"]),
+                colour_for_status(result),
+            )
         }
         "config" => {
             (format!("revision {} by {}", event["revision"], text("job")), TextColour::Plain)
         }
-        _ => (format_other_event(event), TextColour::Plain),
+        _ => (format_event_as_pairs(event), TextColour::Plain),
     };
-    let what = screen.escape_line(&what);
+    let what = screen.escape_to_single_line(&what);
     if screen.terminal {
         let time = format!("{:<19}", screen.format_time(text("time")));
         format!("{} {}\n", screen.dim(&time), screen.colourize(&what, tone))
     } else {
-        let line =
-            [text("cursor"), text("time"), text("kind")].map(|cell| screen.escape_line(cell));
+        let line = [text("cursor"), text("time"), text("kind")]
+            .map(|cell| screen.escape_to_single_line(cell));
         format!("{}\t{what}\n", line.join("\t"))
     }
 }
 
 /// Formats an event of any other kind as `key value` pairs, without the fields that every line
 /// already shows.
-fn format_other_event(event: &Value) -> String {
+fn format_event_as_pairs(event: &Value) -> String {
     let rest = event.as_object().into_iter().flatten();
     let shown = ["cursor", "kind", "time"];
     let parts =

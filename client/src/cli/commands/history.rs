@@ -6,7 +6,7 @@ use crate::Error;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, TextColour, colour_for_status};
 use crate::cli::session::CliSession;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
@@ -170,7 +170,7 @@ fn history_row(record: &Value, screen: &OutputSettings) -> Vec<(String, TextColo
         true => "previewed".to_owned(),
         false => record["outcome"].as_str().map_or_else(stage, str::to_owned),
     };
-    let tone = status_tone(&outcome);
+    let tone = colour_for_status(&outcome);
     let time = match record["stages"]["submitted"].as_str() {
         Some(time) => time.to_owned(),
         None => first(&["submitted", "time"]),

@@ -205,7 +205,9 @@ pub fn render_login_message(reply: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(reply);
     }
-    let text = |key: &str| screen.escape_line(reply[key].as_str().unwrap_or_default()).into_owned();
+    let text = |key: &str| {
+        screen.escape_to_single_line(reply[key].as_str().unwrap_or_default()).into_owned()
+    };
     let mut until = screen.format_time(&text("expires"));
     if screen.terminal {
         until.push_str(&format!(" {}", screen.time_zone_name()));

@@ -5,17 +5,16 @@ pub mod cancel;
 pub mod completion;
 pub mod config;
 pub mod confirm_and_revert;
-pub mod console;
 pub mod databases;
 pub mod devices;
 pub mod devices_import;
 pub mod exec;
 pub mod exec_and_start_args;
-pub mod file;
 pub mod follow;
 pub mod help;
 pub mod history;
-pub mod jobs;
+pub mod job_file;
+pub mod list_available_jobs;
 pub mod login;
 pub mod man_pages;
 pub mod plan_and_apply;
@@ -29,6 +28,7 @@ pub mod subcommand_trait;
 pub mod template;
 pub mod verify;
 pub mod wait;
+pub mod web_console;
 pub mod what_happened;
 pub mod whoami;
 
@@ -72,8 +72,8 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<history::HistoryCommand>(),
     subcommand_entry::<what_happened::WhatHappenedCommand>(),
     subcommand_entry::<show::ShowJobCommand>(),
-    subcommand_entry::<file::JobFileCommand>(),
-    subcommand_entry::<jobs::ListJobDeclarationsCommand>(),
+    subcommand_entry::<job_file::PrintJobFileCommand>(),
+    subcommand_entry::<list_available_jobs::ListJobDeclarationsCommand>(),
     subcommand_entry::<help::HelpCommand>(),
     subcommand_entry::<config::ConfigCommand>(),
     subcommand_entry::<status::ClusterStatusCommand>(),
@@ -82,7 +82,7 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<template::TemplateCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
-    subcommand_entry::<console::OpenConsoleCommand>(),
+    subcommand_entry::<web_console::OpenWebConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
     subcommand_entry::<login::LogoutCommand>(),
     subcommand_entry::<whoami::WhoamiCommand>(),

@@ -30,9 +30,10 @@ impl RunnableSubcommand for PlanCommand {
         let result = run_and_wait(&invocation, session)?;
         let status = print_job_result(&result, session)?;
         match result.result_plan.as_ref().and_then(|plan| plan["plan"].as_str()) {
-            Some(id) => session.print_note(&format!("apply with: tiebeam apply {id}")),
+            Some(id) => session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}")),
             None if result.result_code != 0 => {}
-            None => session.print_note("no plan is saved: the job only reads, or a node is older"),
+            None => session
+                .print_note_to_stderr("no plan is saved: the job only reads, or a node is older"),
         }
         Ok(status)
     }

@@ -7,7 +7,9 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::print_stderr;
-use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone, warning_line};
+use crate::cli::output::output_settings::{
+    OutputSettings, TextColour, colour_for_status, render_warning_line,
+};
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -30,7 +32,7 @@ pub fn render_job_output(result: &ResultObject, screen: &OutputSettings) -> Stri
 pub fn render_warnings_and_error(result: &ResultObject, screen: &OutputSettings) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
-        text.push_str(&warning_line(warning, screen));
+        text.push_str(&render_warning_line(warning, screen));
     }
     if let [first, rest @ ..] = result.result_nodes_pending.as_slice() {
         let mut nodes = first.to_string();
@@ -41,7 +43,7 @@ pub fn render_warnings_and_error(result: &ResultObject, screen: &OutputSettings)
             screen.colourize("pending:", TextColour::Warning)
         );
     }
-    let job = screen.escape_line(&result.result_jobid);
+    let job = screen.escape_to_single_line(&result.result_jobid);
     if let Some(time) = result.result_plan.as_ref().and_then(|plan| plan["confirm_by"].as_str()) {
         let _ = writeln!(
             text,
@@ -52,8 +54,10 @@ pub fn render_warnings_and_error(result: &ResultObject, screen: &OutputSettings)
     if result.result_code == UNFINISHED {
         let _ = writeln!(text, "job {job} still runs; `tiebeam follow {job}` shows it");
     } else if result.result_code != 0 {
-        let word = screen
-            .colourize(&screen.escape_line(&result.result_name), status_tone(&result.result_name));
+        let word = screen.colourize(
+            &screen.escape_to_single_line(&result.result_name),
+            colour_for_status(&result.result_name),
+        );
         let _ =
             writeln!(text, "job {job} ended {word}: {}", screen.escape_text(&result.result_desc));
     }
@@ -80,14 +84,14 @@ pub fn print_job_result(
     let screen = OutputSettings::for_stderr(false);
     print_stderr(&render_warnings_and_error(result, &screen));
     if screen.terminal && !session.screen.json {
-        print_stderr(&render_terminal_notes(result, shown.is_empty(), session));
+        print_stderr(&render_ok_or_truncation_note(result, shown.is_empty(), session));
     }
     Ok(CliExitStatus::from_result_code(result.result_code))
 }
 
 /// Extra notes for a terminal: a confirmation if a job succeeded without output, or the commands
 /// that fetch a truncated output in full.
-fn render_terminal_notes(
+fn render_ok_or_truncation_note(
     result: &ResultObject,
     is_silent: bool,
     session: &mut CliSession,

@@ -5,7 +5,7 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::output_settings::{OutputSettings, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, colour_for_status};
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -85,9 +85,13 @@ pub fn render_job_record(info: &Value, screen: &OutputSettings) -> String {
 }
 
 fn render_header(info: &Value, screen: &OutputSettings) -> String {
-    let text = |key: &str| screen.escape_line(info[key].as_str().unwrap_or_default()).into_owned();
+    let text = |key: &str| {
+        screen.escape_to_single_line(info[key].as_str().unwrap_or_default()).into_owned()
+    };
     let word = match info["outcome"].as_str() {
-        Some(outcome) => screen.colourize(&screen.escape_line(outcome), status_tone(outcome)),
+        Some(outcome) => {
+            screen.colourize(&screen.escape_to_single_line(outcome), colour_for_status(outcome))
+        }
         None => job_status::latest_stage(info).map_or("unknown", Stage::name).to_owned(),
     };
     let mut head =
@@ -103,8 +107,9 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
     let not_before = info["scheduling"]["not_before"].as_str();
     line("not_before", not_before.map(|time| screen.format_time(time)).unwrap_or_default());
     let request = &info["request"];
-    let field =
-        |key: &str| screen.escape_line(request[key].as_str().unwrap_or_default()).into_owned();
+    let field = |key: &str| {
+        screen.escape_to_single_line(request[key].as_str().unwrap_or_default()).into_owned()
+    };
     line("from", [field("peer"), field("protocol")].join(" ").trim().to_owned());
     let revision = &info["result"]["result_revision"];
     line(
@@ -155,8 +160,9 @@ fn format_micros(micros: i64) -> String {
 }
 
 fn write_command_section(text: &mut String, command: &Value, screen: &OutputSettings) {
-    let field =
-        |key: &str| screen.escape_line(command[key].as_str().unwrap_or_default()).into_owned();
+    let field = |key: &str| {
+        screen.escape_to_single_line(command[key].as_str().unwrap_or_default()).into_owned()
+    };
     let result = field("result");
     let _ = writeln!(
         text,
@@ -164,7 +170,7 @@ fn write_command_section(text: &mut String, command: &Value, screen: &OutputSett
         screen.bold("command"),
         field("name"),
         screen.render_inline(&command["node"]),
-        screen.colourize(&result, status_tone(&result)),
+        screen.colourize(&result, colour_for_status(&result)),
     );
     for (label, key) in [("started", "started"), ("ended", "ended")] {
         if let Some(at) = command[key].as_str() {

@@ -5,7 +5,7 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
-use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, TextColour, colour_for_status};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ const COLUMNS: [&str; 6] = ["id", "name", "address", "role", "state", "version"]
 #[command(name = "status", verbatim_doc_comment)]
 pub struct ClusterStatusCommand {}
 
-fn is_node_list_format(screen: &OutputSettings) -> bool {
+fn is_csv_or_name_format(screen: &OutputSettings) -> bool {
     matches!(screen.format, Some(CliOutputFormat::Csv | CliOutputFormat::Name))
 }
 
@@ -44,8 +44,8 @@ impl RunnableSubcommand for ClusterStatusCommand {
             Err(error) => (Value::Null, Some(error)),
         };
         let mut members = Vec::new();
-        let shows_nodes =
-            is_node_list_format(&session.screen) || session.screen.terminal && !session.screen.json;
+        let shows_nodes = is_csv_or_name_format(&session.screen)
+            || session.screen.terminal && !session.screen.json;
         if shows_nodes && cluster.is_object() {
             let read = |job| client.run(job, json!({}), &StartOptions::volatile()).ok();
             let output = |job| read(job).and_then(|one| one.result_output).unwrap_or_default();
@@ -91,7 +91,7 @@ pub fn render_cluster_status(
     health: &[Value],
     screen: &OutputSettings,
 ) -> String {
-    if is_node_list_format(screen) {
+    if is_csv_or_name_format(screen) {
         return screen.render_value(&json!(members));
     }
     if screen.json || !screen.terminal {
@@ -103,10 +103,12 @@ pub fn render_cluster_status(
     }
     let _ = writeln!(text, "{}", screen.bold("reached from here"));
     for member in health {
-        let address = screen.escape_line(member["address"].as_str().unwrap_or_default());
+        let address = screen.escape_to_single_line(member["address"].as_str().unwrap_or_default());
         let word = match (member["ready"].as_bool(), member["error"].as_str()) {
             (Some(true), _) => screen.colourize("ready", TextColour::Good),
-            (_, Some(error)) => screen.colourize(&screen.escape_line(error), TextColour::Bad),
+            (_, Some(error)) => {
+                screen.colourize(&screen.escape_to_single_line(error), TextColour::Bad)
+            }
             _ => screen.colourize("not ready", TextColour::Warning),
         };
         let _ = writeln!(text, "  {address}  {word}");
@@ -116,7 +118,7 @@ pub fn render_cluster_status(
 
 fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSettings) -> String {
     let mut text = String::new();
-    let name = screen.escape_line(cluster["name"].as_str().unwrap_or_default());
+    let name = screen.escape_to_single_line(cluster["name"].as_str().unwrap_or_default());
     let _ = writeln!(text, "{} {name}", screen.bold("cluster"));
     for key in ["master", "term", "revision"] {
         if !cluster[key].is_null() {
@@ -131,7 +133,8 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
         let _ = writeln!(text, "    {}", screen.render_inline(problem));
     }
     for change in cluster["unconfirmed"].as_array().into_iter().flatten() {
-        let _ = writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed(change, screen));
+        let _ =
+            writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed_change(change, screen));
     }
     if !members.is_empty() {
         let (word, tone) = match tolerable_voter_failures(members) {
@@ -150,8 +153,8 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
     text
 }
 
-fn describe_unconfirmed(change: &Value, screen: &OutputSettings) -> String {
-    let field = |key: &str| screen.escape_line(change[key].as_str().unwrap_or_default());
+fn describe_unconfirmed_change(change: &Value, screen: &OutputSettings) -> String {
+    let field = |key: &str| screen.escape_to_single_line(change[key].as_str().unwrap_or_default());
     let text = format!(
         "{} by {} is reverted in {} s unless: tiebeam confirm {}",
         field("name"),
@@ -172,7 +175,7 @@ fn tolerable_voter_failures(members: &[Value]) -> usize {
 
 fn node_table_cell(value: &Value, screen: &OutputSettings) -> (String, TextColour) {
     let text = if value.is_null() { String::new() } else { screen.render_inline(value) };
-    let tone = status_tone(&text);
+    let tone = colour_for_status(&text);
     (text, tone)
 }
 

@@ -35,25 +35,33 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
         session.print(&render_verification_report(&report, &session.screen))?;
         match report.computed_from {
             0 if report.pruned == 0 => {}
-            0 => session
-                .print_note("there is no second chain: where a file is gone its hash is believed"),
+            0 => session.print_note_to_stderr(
+                "there is no second chain: where a file is gone its hash is believed",
+            ),
             from => {
                 let head = &report.computed_head;
-                session.print_note(&format!(
+                session.print_note_to_stderr(&format!(
                     "every link is computed from record {from} on; head {head}"
                 ));
                 if let older @ 1.. = from.saturating_sub(report.from) {
-                    session
-                        .print_note(&format!("of {older} older records only files can be checked"));
+                    session.print_note_to_stderr(&format!(
+                        "of {older} older records only files can be checked"
+                    ));
                 }
             }
         }
         if report.erased > 0 {
-            session.print_note(&format!("something was erased in {} job files", report.erased));
+            session.print_note_to_stderr(&format!(
+                "something was erased in {} job files",
+                report.erased
+            ));
         }
         if !report.missing.is_empty() {
             let more = if report.pruned > report.missing.len() as u64 { ", …" } else { "" };
-            session.print_note(&format!("pruned or deleted: {}{more}", report.missing.join(", ")));
+            session.print_note_to_stderr(&format!(
+                "pruned or deleted: {}{more}",
+                report.missing.join(", ")
+            ));
         }
         Ok(if report.problem_count == 0 { CliExitStatus::Ok } else { CliExitStatus::JobFailed })
     }
@@ -78,7 +86,11 @@ pub fn render_verification_report(report: &FolderReport, screen: &OutputSettings
     let mut text = String::new();
     for problem in &report.problems {
         let line = problem.to_string();
-        let _ = writeln!(text, "{}", screen.colourize(&screen.escape_line(&line), TextColour::Bad));
+        let _ = writeln!(
+            text,
+            "{}",
+            screen.colourize(&screen.escape_to_single_line(&line), TextColour::Bad)
+        );
     }
     let left = report.problem_count.saturating_sub(report.problems.len() as u64);
     if left > 0 {
@@ -89,7 +101,7 @@ pub fn render_verification_report(report: &FolderReport, screen: &OutputSettings
         "records {} to {}: {} in the chain, {} job files hold, {} pruned",
         report.from, report.to, report.lines, report.files, report.pruned
     );
-    let _ = writeln!(text, "head {}", screen.escape_line(&report.head));
+    let _ = writeln!(text, "head {}", screen.escape_to_single_line(&report.head));
     let verdict = match report.problem_count {
         0 => screen.colourize("verified", TextColour::Good),
         1 => screen.colourize("1 problem", TextColour::Bad),

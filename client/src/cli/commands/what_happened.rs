@@ -73,7 +73,10 @@ pub fn render_timeline_report(report: &Value, screen: &OutputSettings) -> String
     let mut text = String::new();
     for answer in list("answers") {
         text.push_str(
-            &screen.escape_line(&localize_times(answer.as_str().unwrap_or_default(), screen)),
+            &screen.escape_to_single_line(&localize_times(
+                answer.as_str().unwrap_or_default(),
+                screen,
+            )),
         );
         text.push('\n');
     }

@@ -1,6 +1,6 @@
 //! Prints child jobs as a tree below their parent job.
 
-use super::output_settings::{OutputSettings, status_tone};
+use super::output_settings::{OutputSettings, colour_for_status};
 use crate::blocking::Client;
 use crate::error::Error;
 use serde_json::{Map, Value, json};
@@ -11,7 +11,7 @@ const LISTED_MAX: usize = 100;
 
 /// The nesting depth and the last printed line of each running child job, by job id.
 #[derive(Debug, Default)]
-pub struct ChildJobProgressLines(BTreeMap<String, (usize, String)>);
+pub struct ChildJobProgressTracker(BTreeMap<String, (usize, String)>);
 
 fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> String {
     if screen.json {
@@ -23,14 +23,16 @@ fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> Str
             ))
             .into_owned();
     }
-    let text = |value: &Value| screen.escape_line(value.as_str().unwrap_or_default()).into_owned();
+    let text = |value: &Value| {
+        screen.escape_to_single_line(value.as_str().unwrap_or_default()).into_owned()
+    };
     let state = match (text(&child["outcome"]), child["percent"].as_u64()) {
         (outcome, Some(percent)) if outcome.is_empty() => {
             format!("{percent} %: {}", text(&child["text"]))
         }
         (outcome, None) if outcome.is_empty() => text(&child["key"]),
         (outcome, _) => {
-            let word = screen.colourize(&outcome, status_tone(&outcome));
+            let word = screen.colourize(&outcome, colour_for_status(&outcome));
             let why = text(&child["result"]["result_desc"]);
             format!("{}: {word} {why}", text(&child["key"]))
         }
@@ -53,7 +55,7 @@ fn running_descendant_jobs(parent: &Value, depth: usize) -> Vec<(usize, &Value)>
         .collect()
 }
 
-impl ChildJobProgressLines {
+impl ChildJobProgressTracker {
     /// Renders a line for each child job that has finished or made progress since the last
     /// `job_info`.
     pub fn render_updates(

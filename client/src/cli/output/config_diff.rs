@@ -22,7 +22,7 @@ fn is_diff_entry(change: &Value) -> bool {
 }
 
 fn render_change(change: &Value, screen: &OutputSettings) -> String {
-    let path = screen.escape_line(change["path"].as_str().unwrap_or_default());
+    let path = screen.escape_to_single_line(change["path"].as_str().unwrap_or_default());
     let old = screen.render_inline(&change["old"]);
     let new = screen.render_inline(&change["value"]);
     match change["op"].as_str() {

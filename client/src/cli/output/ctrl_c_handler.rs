@@ -42,34 +42,34 @@ impl CtrlCHandler {
         interrupt
     }
 
-    fn lock_context(&self) -> MutexGuard<'_, CtrlCHandlerState> {
+    fn lock_state(&self) -> MutexGuard<'_, CtrlCHandlerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the job id that the handler prints.
     pub fn set_job_id(&self, id: &str) {
-        self.lock_context().job = Some(id.to_owned());
+        self.lock_state().job = Some(id.to_owned());
     }
 
     /// Registers a progress bar, which the handler clears before it prints.
     pub fn set_progress_bar(&self, bar: &ProgressBar) {
-        self.lock_context().bar = Some(bar.clone());
+        self.lock_state().bar = Some(bar.clone());
     }
 
     /// Marks the job as finished, so that the handler prints nothing.
     pub fn mark_finished(&self) {
-        self.lock_context().finished = true;
+        self.lock_state().finished = true;
     }
 
     fn print_running_job_notice(&self) {
         let until = Instant::now() + ID_WAIT;
-        while self.lock_context().job.is_none()
-            && !self.lock_context().finished
+        while self.lock_state().job.is_none()
+            && !self.lock_state().finished
             && Instant::now() < until
         {
             std::thread::sleep(Duration::from_millis(20));
         }
-        let context = self.lock_context();
+        let context = self.lock_state();
         if let Some(bar) = &context.bar {
             bar.finish_and_clear();
         }

@@ -4,7 +4,7 @@
 //! stages reached and the commands started or ended since the last poll. `output_since_poll`
 //! returns the new output of running commands.
 
-use super::output_settings::{OutputSettings, TextColour, status_tone};
+use super::output_settings::{OutputSettings, TextColour, colour_for_status};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
 
@@ -38,7 +38,7 @@ impl JobStatusChange {
             return screen.escape_text(&format!("{fact}\n")).into_owned();
         }
         let time = screen.format_time(&self.time);
-        let text = screen.escape_line(&self.text);
+        let text = screen.escape_to_single_line(&self.text);
         if screen.terminal {
             format!("{} {}\n", screen.dim(&time), screen.colourize(&text, self.tone))
         } else {
@@ -93,7 +93,7 @@ pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
         if let (Some(time), true) = (time.as_str(), before["stages"][name].is_null()) {
             let outcome = now["outcome"].as_str().filter(|_| stage == Stage::Finished);
             let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
-            let tone = outcome.map_or(TextColour::Plain, status_tone);
+            let tone = outcome.map_or(TextColour::Plain, colour_for_status);
             updates.push(JobStatusChange { time: time.to_owned(), kind: "stage", text, tone });
         }
     }
@@ -101,7 +101,7 @@ pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
         let same =
             |other: &&Value| other["name"] == command["name"] && other["node"] == command["node"];
         let known = before["commands"].as_array().into_iter().flatten().find(same);
-        updates.extend(command_updates(known.unwrap_or(&Value::Null), command));
+        updates.extend(command_start_and_end_events(known.unwrap_or(&Value::Null), command));
     }
     // For equal timestamps, sort the `finished` and `committed` stages last, because a command ends
     // before its job does.
@@ -134,7 +134,7 @@ pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     updates
 }
 
-fn command_updates(before: &Value, now: &Value) -> Vec<JobStatusChange> {
+fn command_start_and_end_events(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let name = now["name"].as_str().unwrap_or_default();
     let at = format!("{name} on node {}", now["node"]);
     let mut updates = Vec::new();
@@ -145,7 +145,7 @@ fn command_updates(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     };
     put("started", format!("{at} started"), TextColour::Plain);
     let result = now["result"].as_str().unwrap_or_default();
-    put("ended", format!("{at} ended: {result}"), status_tone(result));
+    put("ended", format!("{at} ended: {result}"), colour_for_status(result));
     updates
 }
 

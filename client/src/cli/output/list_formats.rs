@@ -1,6 +1,6 @@
 //! Prints an output that is a list of records as a table, as CSV, or as names only.
 
-use super::output_settings::{OutputSettings, TextColour, status_tone};
+use super::output_settings::{OutputSettings, TextColour, colour_for_status};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::natural;
@@ -69,7 +69,7 @@ fn table_cell(column: &str, text: &str, screen: &OutputSettings) -> (String, Tex
     if screen.terminal && column == "compared" && text == "newer" {
         return ("update available".to_owned(), TextColour::Warning);
     }
-    (text.to_owned(), status_tone(text))
+    (text.to_owned(), colour_for_status(text))
 }
 
 impl TabularOutput {
@@ -112,15 +112,15 @@ impl TabularOutput {
             CliOutputFormat::Yaml | CliOutputFormat::Json => None,
             CliOutputFormat::Table => Some(self.render_table(screen)),
             CliOutputFormat::Csv => Some(screen.escape_text(&self.render_csv()).into_owned()),
-            CliOutputFormat::Name => Some(self.render_names(screen)),
+            CliOutputFormat::Name => Some(self.render_first_column(screen)),
         }
     }
 
     /// Renders the first column, one name per line. Skips rows without a name, such as a login in
     /// the history.
-    fn render_names(&self, screen: &OutputSettings) -> String {
+    fn render_first_column(&self, screen: &OutputSettings) -> String {
         let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
-        names.map(|name| screen.escape_line(name).into_owned() + "\n").collect()
+        names.map(|name| screen.escape_to_single_line(name).into_owned() + "\n").collect()
     }
 
     fn render_table(&self, screen: &OutputSettings) -> String {
@@ -137,7 +137,8 @@ impl TabularOutput {
         let rest = rest.filter(|(_, value)| screen.terminal && !cell_text(value).is_empty());
         table
             + &String::from_iter(rest.map(|(key, value)| {
-                screen.escape_line(&format!("{key}: {}", cell_text(value))).into_owned() + "\n"
+                screen.escape_to_single_line(&format!("{key}: {}", cell_text(value))).into_owned()
+                    + "\n"
             }))
     }
 

@@ -2,7 +2,6 @@
 //!
 //! This module is the lowest layer of the command line. It imports none of its sibling modules.
 
-pub mod byte_counts;
 pub mod child_jobs;
 pub mod cli_error;
 pub mod config_diff;
@@ -14,3 +13,4 @@ pub mod local_time;
 pub mod output_settings;
 pub mod progress_bar;
 pub mod prompt;
+pub mod sizes_and_transfer_bar;

@@ -122,7 +122,7 @@ impl OutputSettings {
 
     /// Escapes untrusted text to a single line. Newlines, tabs and control characters are escaped
     /// in a pipe too.
-    pub fn escape_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    pub fn escape_to_single_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
         escape_controls(text, false)
     }
 
@@ -153,8 +153,8 @@ impl OutputSettings {
     /// Renders a value on one line: a string bare, and anything else as compact JSON.
     pub fn render_inline(&self, value: &Value) -> String {
         match value {
-            Value::String(text) => self.escape_line(text).into_owned(),
-            other => self.escape_line(&other.to_string()).into_owned(),
+            Value::String(text) => self.escape_to_single_line(text).into_owned(),
+            other => self.escape_to_single_line(&other.to_string()).into_owned(),
         }
     }
 
@@ -164,7 +164,8 @@ impl OutputSettings {
         if !self.terminal {
             let mut text = String::new();
             for row in rows {
-                let cells: Vec<_> = row.iter().map(|(cell, _)| self.escape_line(cell)).collect();
+                let cells: Vec<_> =
+                    row.iter().map(|(cell, _)| self.escape_to_single_line(cell)).collect();
                 let _ = writeln!(text, "{}", cells.join("\t"));
             }
             return text;
@@ -178,7 +179,7 @@ impl OutputSettings {
         table.set_header(header.iter().map(|name| Cell::new(name.to_uppercase())));
         for row in rows {
             table.add_row(row.iter().map(|(cell, tone)| {
-                let cell = Cell::new(self.escape_line(cell));
+                let cell = Cell::new(self.escape_to_single_line(cell));
                 match tone {
                     TextColour::Plain => cell,
                     TextColour::Good => cell.fg(Color::Green),
@@ -243,7 +244,7 @@ impl OutputSettings {
         {
             return local;
         }
-        let text = self.escape_line(text);
+        let text = self.escape_to_single_line(text);
         match (self.terminal, text.get(..19), text.ends_with('Z')) {
             (true, Some(start), true) => start.replace('T', " "),
             _ => text.into_owned(),
@@ -252,7 +253,7 @@ impl OutputSettings {
 }
 
 /// The colour class for an outcome or a node state.
-pub fn status_tone(word: &str) -> TextColour {
+pub fn colour_for_status(word: &str) -> TextColour {
     match word.to_ascii_lowercase().as_str() {
         "ok" | "success" | "online" | "ready" => TextColour::Good,
         "failed" | "declined" | "timeout" | "conflict" | "offline" => TextColour::Bad,
@@ -273,7 +274,7 @@ fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
 
 /// Escapes characters that could control a terminal or change the text direction, as in `\u{1b}`.
 fn escape_controls(text: &str, multiline: bool) -> Cow<'_, str> {
-    let harmless = |c: char| (multiline && matches!(c, '\n' | '\t')) || !is_unsafe_char(c);
+    let harmless = |c: char| (multiline && matches!(c, '\n' | '\t')) || !is_control_or_bidi(c);
     if text.chars().all(harmless) {
         return Cow::Borrowed(text);
     }
@@ -291,7 +292,7 @@ fn escape_controls(text: &str, multiline: bool) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-fn is_unsafe_char(c: char) -> bool {
+fn is_control_or_bidi(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -303,7 +304,7 @@ pub fn print_stderr(text: &str) {
 }
 
 /// Renders a warning as one line, including the newline.
-pub fn warning_line(warning: &str, screen: &OutputSettings) -> String {
+pub fn render_warning_line(warning: &str, screen: &OutputSettings) -> String {
     format!(
         "{} {}\n",
         screen.colourize("warning:", TextColour::Warning),
@@ -320,11 +321,16 @@ mod tests {
     fn nothing_from_the_network_controls_a_terminal() {
         let hostile = "a\u{1b}]0;title\u{7}\u{9b}31m\u{202e}b\nc\td";
         let shown = OutputSettings::for_colour_terminal().escape_text(hostile);
-        assert!(!shown.chars().any(|c| is_unsafe_char(c) && !matches!(c, '\n' | '\t')), "{shown}");
+        assert!(
+            !shown.chars().any(|c| is_control_or_bidi(c) && !matches!(c, '\n' | '\t')),
+            "{shown}"
+        );
         assert!(shown.contains("\\u{1b}]0;title"));
         assert_eq!(OutputSettings::for_plain_pipe().escape_text(hostile), hostile);
         assert!(
-            !OutputSettings::for_plain_pipe().escape_line(hostile).contains(['\n', '\t', '\u{1b}'])
+            !OutputSettings::for_plain_pipe()
+                .escape_to_single_line(hostile)
+                .contains(['\n', '\t', '\u{1b}'])
         );
         let json = OutputSettings { json: true, ..OutputSettings::for_colour_terminal() }
             .render_value(&json!({"a": hostile}));

@@ -77,7 +77,8 @@ impl JobProgressBar {
         let state = job_status::current_status(info);
         // Query the width on every update, because the window may have been resized.
         let screen = OutputSettings::for_stderr(false);
-        let layout = BarLayout::for_width(usize::from(screen.width), state.fraction.is_some());
+        let layout =
+            ProgressBarLayout::for_width(usize::from(screen.width), state.fraction.is_some());
         if let Ok(style) = ProgressStyle::with_template(&layout.template) {
             self.bar.set_style(style);
         }
@@ -86,7 +87,7 @@ impl JobProgressBar {
             self.bar.set_position((fraction * STEPS as f64) as u64);
         }
         let text = format!("{job} {}", state.text);
-        self.bar.set_message(truncate_text(&screen.escape_line(&text), layout.text));
+        self.bar.set_message(truncate_text(&screen.escape_to_single_line(&text), layout.text));
         self.shown.call_once(|| {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
             self.bar.enable_steady_tick(Duration::from_millis(200));
@@ -116,18 +117,18 @@ impl Default for JobProgressBar {
 
 /// The widths of the parts of the progress line.
 #[derive(Debug, PartialEq)]
-struct BarLayout {
+struct ProgressBarLayout {
     template: String,
     /// The number of terminal columns available for the status text.
     text: usize,
 }
 
-impl BarLayout {
-    fn for_width(width: usize, has_fraction: bool) -> BarLayout {
+impl ProgressBarLayout {
+    fn for_width(width: usize, has_fraction: bool) -> ProgressBarLayout {
         // Reserve two columns for the spinner and its space, and room for the elapsed time.
         let available = width.saturating_sub(2 + ELAPSED);
         if !has_fraction {
-            return BarLayout {
+            return ProgressBarLayout {
                 template: "{spinner} {wide_msg} {elapsed}".to_owned(),
                 text: available,
             };
@@ -135,7 +136,7 @@ impl BarLayout {
         let bar = (width / 5).min(BAR_MAX);
         let (bar, columns) =
             if bar < BAR_MIN { (String::new(), 0) } else { (format!(" [{{bar:{bar}}}]"), bar + 3) };
-        BarLayout {
+        ProgressBarLayout {
             template: format!("{{spinner}} {{wide_msg}}{bar} {{percent:>3}}% {{elapsed}}"),
             text: available.saturating_sub(PERCENT + columns),
         }
@@ -160,13 +161,13 @@ mod tests {
         assert_eq!(truncate_text("11.1 command_run · executed", 27), "11.1 command_run · executed");
         assert_eq!(truncate_text("11.1 command_run · executed", 19), "11.1 command_run ·…");
         for width in [20, 40, 80, 200] {
-            let layout = BarLayout::for_width(width, true);
+            let layout = ProgressBarLayout::for_width(width, true);
             let bar = layout.template.split("bar:").nth(1).and_then(|rest| rest.split('}').next());
             let bar = bar.map_or(0, |columns| columns.parse::<usize>().unwrap() + 3);
             assert_eq!(2 + layout.text + bar + PERCENT + ELAPSED, width, "{layout:?}");
             assert!(bar <= width / 3, "{layout:?}");
         }
-        assert_eq!(BarLayout::for_width(40, false).text, 34);
-        assert_eq!(BarLayout::for_width(3, true).text, 0);
+        assert_eq!(ProgressBarLayout::for_width(40, false).text, 34);
+        assert_eq!(ProgressBarLayout::for_width(3, true).text, 0);
     }
 }

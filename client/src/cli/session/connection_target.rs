@@ -100,7 +100,7 @@ impl ClientEnvAndConfigFile {
     /// # Errors
     /// The client file or a variable cannot be read.
     pub fn from_process(options: &GlobalCliOptions) -> Result<ClientEnvAndConfigFile, CliError> {
-        let mut variables = tiebeam_variables()?;
+        let mut variables = read_tiebeam_env_vars()?;
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
         let named = variables.get("SOCKET").map(PathBuf::from);
@@ -113,7 +113,7 @@ impl ClientEnvAndConfigFile {
         if let Some(name) = selected_cluster_name(options)
             && file.url.is_empty()
             && options.url.is_empty()
-            && (options.cluster.is_some() || explicit_urls(options, &variables).is_empty())
+            && (options.cluster.is_some() || urls_from_flag_or_env(options, &variables).is_empty())
         {
             let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
             return Err(CliError::usage_with_hint(
@@ -132,7 +132,7 @@ impl ClientEnvAndConfigFile {
         let both = named.as_ref().zip(file.ca.as_ref());
         let other_ca = both.is_some_and(|(named, stored)| !is_same_path_or_content(named, stored));
         if options.socket.is_none() && !other_ca {
-            file.add_host_aliases(&explicit_urls(options, &variables));
+            file.add_host_aliases(&urls_from_flag_or_env(options, &variables));
         }
         Ok(ClientEnvAndConfigFile { variables, file, other_ca, socket })
     }
@@ -140,7 +140,7 @@ impl ClientEnvAndConfigFile {
 
 /// The non-empty `TIEBEAM_*` variables of this process. Other variables are skipped, because they
 /// may not be UTF-8.
-fn tiebeam_variables() -> Result<BTreeMap<String, String>, CliError> {
+fn read_tiebeam_env_vars() -> Result<BTreeMap<String, String>, CliError> {
     let mut variables = BTreeMap::new();
     for (key, value) in std::env::vars_os() {
         if let Some(name) = key.to_str().and_then(|key| key.strip_prefix("TIEBEAM_")) {
@@ -155,7 +155,10 @@ fn tiebeam_variables() -> Result<BTreeMap<String, String>, CliError> {
 }
 
 /// The addresses from `--url`, or else from `TIEBEAM_URL`.
-fn explicit_urls(options: &GlobalCliOptions, variables: &BTreeMap<String, String>) -> Vec<String> {
+fn urls_from_flag_or_env(
+    options: &GlobalCliOptions,
+    variables: &BTreeMap<String, String>,
+) -> Vec<String> {
     if !options.url.is_empty() {
         return options.url.clone();
     }
@@ -201,7 +204,7 @@ impl ClientConfigFile {
     /// Adds each of `urls` to `members` if it resolves to a known node. This is needed because the
     /// cluster usually reports IP addresses, while users type host names.
     fn add_host_aliases(&mut self, urls: &[String]) {
-        if self.describe_login_cluster().is_none() || self.matches_cluster(urls) {
+        if self.describe_saved_login_cluster().is_none() || self.matches_cluster(urls) {
             return;
         }
         for url in urls {
@@ -216,7 +219,7 @@ impl ClientConfigFile {
 
     /// Describes the cluster that the file's login belongs to. Returns `None` if the file has no
     /// login.
-    fn describe_login_cluster(&self) -> Option<String> {
+    fn describe_saved_login_cluster(&self) -> Option<String> {
         let mut parts = self.url.clone();
         parts.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
         let names = [&self.token_file, &self.password_file, &self.cert];
@@ -275,7 +278,7 @@ pub fn resolve_target(
         user: options.user.clone().or(variable("USER")).or(file.user.clone()),
         ..ClusterConnectionTarget::default()
     };
-    let named = explicit_urls(options, &env.variables);
+    let named = urls_from_flag_or_env(options, &env.variables);
     if let Some(socket) = &options.socket {
         target.socket = Some(socket.clone());
     } else if let Some(urls) =
@@ -307,7 +310,7 @@ pub fn resolve_target(
     let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
     target.foreign_cert = other && given.is_none() && login.is_none();
     if !known && given.is_none() && login.is_none() {
-        target.login_cluster = file.describe_login_cluster();
+        target.login_cluster = file.describe_saved_login_cluster();
     }
     target.certificate = given.or(stored);
     (target.token_file, target.password_file) = login.unwrap_or_default();

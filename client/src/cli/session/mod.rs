@@ -109,7 +109,7 @@ impl CliSession {
     }
 
     /// Prints a line on standard error.
-    pub fn print_note(&self, text: &str) {
+    pub fn print_note_to_stderr(&self, text: &str) {
         let screen = OutputSettings::for_stderr(false);
         print_stderr(&format!("{}\n", screen.escape_text(text)));
     }
@@ -118,7 +118,9 @@ impl CliSession {
     pub fn print_warnings(&self, warnings: Vec<String>) {
         let screen = OutputSettings::for_stderr(false);
         for warning in warnings {
-            print_stderr(&crate::cli::output::output_settings::warning_line(&warning, &screen));
+            print_stderr(&crate::cli::output::output_settings::render_warning_line(
+                &warning, &screen,
+            ));
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody};
-use crate::clock_and_edit_notices::{NodeClockOrConfigEditNotice, SuspectClockOffsets};
+use crate::clock_and_edit_notices::{NodeClockOrConfigEditNotice, NodeClockSkewStatus};
 use crate::replicated_state::State;
 
 /// The maximum length of the file name in a `hand_edit` event. The file is the saved copy of a
@@ -11,7 +11,7 @@ use crate::replicated_state::State;
 const NAME_BYTES_MAX: usize = 64;
 
 impl State {
-    pub(super) fn apply_node_notice(
+    pub(super) fn apply_clock_or_edit_notice(
         &mut self,
         entry: &mut ApplyContext,
         notice: &NodeClockOrConfigEditNotice,
@@ -26,7 +26,7 @@ impl State {
                 let accepted_us = before.accepted_us.filter(|_| !right);
                 self.set_clock_offsets(
                     node,
-                    SuspectClockOffsets { suspect_s: *off_s, accepted_us },
+                    NodeClockSkewStatus { suspect_s: *off_s, accepted_us },
                 );
                 match (before.suspect_s, off_s) {
                     (None, Some(off_s)) => {
@@ -60,8 +60,8 @@ impl State {
         ApplyResult::Done
     }
 
-    fn set_clock_offsets(&mut self, node: u32, note: SuspectClockOffsets) {
-        match note == SuspectClockOffsets::default() {
+    fn set_clock_offsets(&mut self, node: u32, note: NodeClockSkewStatus) {
+        match note == NodeClockSkewStatus::default() {
             true => self.clocks.remove(&node),
             false => self.clocks.insert(node, note),
         };
@@ -115,8 +115,9 @@ mod tests {
     fn accepted_offset_lasts_until_the_clock_is_right() {
         let mut state = fixture::single_node_state();
         let accept = |node| [PlannedStateWrite::ClockAccept { node, off_us: 90_000_000 }];
-        assert!(state.evaluate_writes(&accept(99)).is_err(), "that is no member");
-        let tried = state.evaluate_writes(&accept(11)).expect("nothing speaks against it");
+        assert!(state.stage_and_validate_writes(&accept(99)).is_err(), "that is no member");
+        let tried =
+            state.stage_and_validate_writes(&accept(11)).expect("nothing speaks against it");
         assert_eq!(state.commit_writes(&tried), None, "it is no configuration");
         let accepted_after = |state: &mut State, right| {
             notice_events(

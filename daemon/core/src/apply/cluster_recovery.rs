@@ -34,7 +34,7 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 pub const GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClusterIncarnationCause {
+pub enum ClusterRecoveryKind {
     /// The quorum is permanently lost, and this node continues alone with all its data. Unfinished
     /// jobs are kept, and the next master resumes them.
     Recovered,
@@ -47,7 +47,7 @@ pub enum ClusterIncarnationCause {
 /// details for the history record.
 #[derive(Clone, Debug)]
 pub struct ClusterRecoveryParams {
-    pub cause: ClusterIncarnationCause,
+    pub cause: ClusterRecoveryKind,
     /// A term higher than any in the log.
     pub term: u64,
     /// The member's node id.
@@ -73,18 +73,18 @@ pub struct ClusterRecoveryParams {
     pub drop_secrets: bool,
 }
 
-impl ClusterIncarnationCause {
+impl ClusterRecoveryKind {
     /// The name of the job that records this cause in the history.
     pub fn job_name(self) -> &'static str {
         match self {
-            ClusterIncarnationCause::Recovered => "cluster_recover",
-            ClusterIncarnationCause::Restored => "cluster_restore",
+            ClusterRecoveryKind::Recovered => "cluster_recover",
+            ClusterRecoveryKind::Restored => "cluster_restore",
         }
     }
 }
 
 /// The next multiple of [`GAP`] above `last`.
-fn next_multiple_of_gap(last: u64) -> u64 {
+fn next_id_after_gap(last: u64) -> u64 {
     (last / GAP + 1) * GAP
 }
 
@@ -94,23 +94,23 @@ impl State {
     ///
     /// # Errors
     /// The member's entry cannot be written to the configuration. State is then unchanged.
-    pub fn begin_incarnation(
+    pub fn restart_as_single_node(
         &mut self,
         new: &ClusterRecoveryParams,
     ) -> Result<Vec<Archived>, ConfigTreeError> {
-        let revision = next_multiple_of_gap(self.revision);
+        let revision = next_id_after_gap(self.revision);
         let config = self.build_recovered_cluster_config(new, revision)?;
         let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
         // Like the revision, the applied index jumps to the next multiple of `GAP`. An event
         // subscriber whose cursor refers to a lost log entry then detects that it missed events.
-        self.applied = next_multiple_of_gap(self.applied) - 1;
+        self.applied = next_id_after_gap(self.applied) - 1;
         let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
             (self.chain.floor_index, self.chain.floor_previous) = (index, previous);
             self.chain.truncate_digest_chain(index, None);
         }
         self.mark_dropped_node_commands_lost(&mut entry, new);
-        self.end_live_jobs(&mut entry, new);
+        self.end_jobs_after_recovery(&mut entry, new);
         let mut job = self.create_recovery_or_restore_job(new);
         entry.add_log_index_to_job_record(&mut job);
         job.record_mut().change =
@@ -118,8 +118,8 @@ impl State {
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
         self.make_only_voter(new, entry.index);
-        self.hold_databases();
-        self.drop_plans_and_reverts(new);
+        self.hold_databases_after_recovery();
+        self.drop_plans_and_unsafe_reverts(new);
         self.retain_config_for_archive(revision);
         let record = self.archive_job(&mut entry, job.record);
         self.archive_full_config(&mut entry, &record, new.wall);
@@ -146,7 +146,7 @@ impl State {
         }
         let own = State::node_path(new.node);
         let entry = match (new.cause, self.config.redacted_value(&own)) {
-            (ClusterIncarnationCause::Recovered, Some(mut entry)) => {
+            (ClusterRecoveryKind::Recovered, Some(mut entry)) => {
                 entry["role"] = json!("voter");
                 entry
             }
@@ -166,7 +166,7 @@ impl State {
                 config = config.without_path(&at, revision)?;
             }
         }
-        if new.cause == ClusterIncarnationCause::Restored {
+        if new.cause == ClusterRecoveryKind::Restored {
             // Update every user's revision, which invalidates their bearer tokens. The backup does
             // not contain later logouts.
             for user in self.config_section_keys("users") {
@@ -183,13 +183,13 @@ impl State {
 
     /// Drops the plans, because they may have been used since. Also confirms each change whose
     /// revert would resume a schedule after a restore, or bring back a secret without its key.
-    fn drop_plans_and_reverts(&mut self, new: &ClusterRecoveryParams) {
+    fn drop_plans_and_unsafe_reverts(&mut self, new: &ClusterRecoveryParams) {
         self.plans.clear();
-        let is_restored = new.cause == ClusterIncarnationCause::Restored;
+        let is_restored = new.cause == ClusterRecoveryKind::Restored;
         let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
             let resumes_schedule =
                 is_restored && change.overlapping_path(schedules::SECTION).is_some();
-            let lacks_key = new.drop_secrets && change.has_old_secrets();
+            let lacks_key = new.drop_secrets && change.old_values_contain_secrets();
             !resumes_schedule && !lacks_key
         };
         self.unconfirmed = self.unconfirmed.clone().into_iter().filter(can_revert).collect();
@@ -213,7 +213,7 @@ impl State {
             self.doubts.values().flat_map(|doubt| doubt.commands.iter().map(|(_, of)| *of));
         let nodes: BTreeSet<u32> = running.chain(doubts).collect();
         for node in nodes {
-            if new.cause == ClusterIncarnationCause::Restored || node != new.node {
+            if new.cause == ClusterRecoveryKind::Restored || node != new.node {
                 self.mark_commands_lost(entry, node);
             }
         }
@@ -221,7 +221,7 @@ impl State {
 
     /// Ends the jobs that cannot continue. Applied changes are committed without waiting for other
     /// nodes. After a restore, waiting jobs are cancelled and running jobs become indeterminate.
-    fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &ClusterRecoveryParams) {
+    fn end_jobs_after_recovery(&mut self, entry: &mut ApplyContext, new: &ClusterRecoveryParams) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();
         let applied = vec![new.node];
@@ -229,7 +229,7 @@ impl State {
             entry,
             &MarkJobsCommittedProposal { jobs, time, applied, pending: Vec::new() },
         );
-        if new.cause == ClusterIncarnationCause::Recovered {
+        if new.cause == ClusterRecoveryKind::Recovered {
             return;
         }
         for sequence in self.waiting.clone().union(self.deferred.clone()) {
@@ -253,7 +253,7 @@ impl State {
     /// Creates the job that records the recovery or restore in the history. The caller adds the
     /// configuration diff.
     fn create_recovery_or_restore_job(&mut self, new: &ClusterRecoveryParams) -> Job {
-        self.last_job = next_multiple_of_gap(self.last_job);
+        self.last_job = next_id_after_gap(self.last_job);
         let dropped: Vec<u32> =
             self.members.keys().copied().filter(|node| *node != new.node).collect();
         let mut parameters = new.facts.clone();
@@ -312,7 +312,7 @@ impl State {
         self.members = std::iter::once((new.node, member)).collect();
         // Drop the join tokens, because they pin a CA certificate that may have changed.
         self.join_tokens = imbl::OrdMap::new();
-        if new.cause == ClusterIncarnationCause::Restored {
+        if new.cause == ClusterRecoveryKind::Restored {
             // Drop one-time secrets, because they may have been used after the backup.
             let used = |(user, credential): (Arc<str>, UserPasswordCredential)| {
                 (
@@ -402,7 +402,7 @@ mod tests {
     use tiebeam_proto::chain::{self, Head};
     use tiebeam_proto::record::JobRecord;
 
-    fn new_incarnation(cause: ClusterIncarnationCause, node: u32) -> ClusterRecoveryParams {
+    fn new_incarnation(cause: ClusterRecoveryKind, node: u32) -> ClusterRecoveryParams {
         ClusterRecoveryParams {
             cause,
             term: 9,
@@ -463,7 +463,7 @@ mod tests {
         let before = state.clone();
         let mut head = Head { index: state.chain.index, hash: state.chain.head };
         let records = state
-            .begin_incarnation(&new_incarnation(ClusterIncarnationCause::Recovered, 12))
+            .restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
             .unwrap();
         for record in &records {
             assert_eq!(record.link, head.extend(&record.canonical), "the chain goes on");
@@ -501,10 +501,10 @@ mod tests {
         assert_eq!(ends(&state), [(false, false), (false, false)]);
         let mut recovered = state.clone();
         recovered
-            .begin_incarnation(&new_incarnation(ClusterIncarnationCause::Recovered, 12))
+            .restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
             .unwrap();
         assert_eq!(ends(&recovered), [(false, false), (true, true)], "12 has its journal");
-        state.begin_incarnation(&new_incarnation(ClusterIncarnationCause::Restored, 12)).unwrap();
+        state.restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Restored, 12)).unwrap();
         let doubt = state.doubts.values().next().expect("the job ended without a known end");
         assert_eq!((doubt.commands.len(), &doubt.gone[..]), (2, &[12, 13][..]));
     }
@@ -520,9 +520,9 @@ mod tests {
         state.config = state.config.set(&at, &json!("PEM"), 2).unwrap();
         let request = ClusterRecoveryParams {
             drop_secrets: true,
-            ..new_incarnation(ClusterIncarnationCause::Restored, 31)
+            ..new_incarnation(ClusterRecoveryKind::Restored, 31)
         };
-        let records = read(&state.begin_incarnation(&request).unwrap());
+        let records = read(&state.restart_as_single_node(&request).unwrap());
         assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
         let outcomes: Vec<_> = records.iter().filter_map(|r| r["outcome"].as_str()).collect();
         assert_eq!(outcomes, ["ok", "cancelled", "indeterminate", "ok"]);
@@ -534,7 +534,7 @@ mod tests {
         assert_eq!((&own["name"], &own["role"]), (&json!("n31"), &json!("voter")));
         assert!(state.bases.is_empty() && state.locks_held == Default::default());
         // A second restore leaves the next gap.
-        state.begin_incarnation(&new_incarnation(ClusterIncarnationCause::Restored, 31)).unwrap();
+        state.restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Restored, 31)).unwrap();
         assert_eq!((state.revision, state.last_job), (2 * GAP, 2 * GAP));
         assert_eq!(state.members[&31].raft_id, 31 << 16 | 2);
         let decoded =

@@ -2,8 +2,8 @@
 //! staleness, and its writes become the next config revision.
 
 use crate::api_tokens::{ApiToken, ApiTokens};
-use crate::bucket_files::{self, FileChange};
-use crate::clock_and_edit_notices::SuspectClockOffsets;
+use crate::bucket_files::{self, BucketFileChange};
+use crate::clock_and_edit_notices::NodeClockSkewStatus;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
@@ -11,7 +11,7 @@ use crate::device_permit::DevicePermitTable;
 use crate::feature_level;
 use crate::live_job::parse_job_id;
 use crate::membership::JoinToken;
-use crate::raft_proposal::{ConfigPathRead, PlannedStateWrite};
+use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
 use crate::tree_diff;
 use crate::user_name_reuse::CreatedAndDeletedUsers;
@@ -21,22 +21,22 @@ use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
 /// The result of evaluating a plan's writes, before it is committed to State.
-pub(crate) struct EvaluatedPlanWrites {
+pub(crate) struct StagedStateChanges {
     pub config: ConfigTree,
     pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
     pub changes: Vec<Change>,
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
-    pub clocks: OrdMap<u32, SuspectClockOffsets>,
+    pub clocks: OrdMap<u32, NodeClockSkewStatus>,
     pub permits: DevicePermitTable,
     pub api_tokens: ApiTokens,
     pub accounts: CreatedAndDeletedUsers,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
-    pub file_change: Option<FileChange>,
+    pub file_change: Option<BucketFileChange>,
 }
 
-impl EvaluatedPlanWrites {
+impl StagedStateChanges {
     /// Whether the writes change the configuration, and so create a revision.
     pub(crate) fn makes_revision(&self) -> bool {
         !self.changes.is_empty()
@@ -45,7 +45,7 @@ impl EvaluatedPlanWrites {
 
 impl State {
     /// Whether every configuration path that the job read is still unchanged.
-    pub fn are_config_reads_current(&self, reads: &[ConfigPathRead]) -> bool {
+    pub fn are_config_reads_current(&self, reads: &[ConfigReadSetEntry]) -> bool {
         reads.iter().all(|read| {
             // An invalid path cannot have been read, so treat the plan as stale.
             ConfigPath::parse(&read.path)
@@ -55,14 +55,14 @@ impl State {
 
     /// Evaluates a plan's writes against the newest configuration, as the next revision. State is
     /// not changed.
-    pub(crate) fn evaluate_writes(
+    pub(crate) fn stage_and_validate_writes(
         &self,
         writes: &[PlannedStateWrite],
-    ) -> Result<EvaluatedPlanWrites, ConfigViolation> {
-        let mut pending = self.new_pending_writes(self.config.clone());
+    ) -> Result<StagedStateChanges, ConfigViolation> {
+        let mut pending = self.new_staged_changes(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
-            self.evaluate_write(write, self.revision + 1, &mut pending, &mut touched)?;
+            self.stage_one_write(write, self.revision + 1, &mut pending, &mut touched)?;
         }
         self.diff_and_validate(&mut pending, touched)?;
         Ok(pending)
@@ -75,11 +75,11 @@ impl State {
         paths: &[ConfigPath],
     ) -> Result<(), ConfigViolation> {
         let touched = paths.iter().map(|path| topmost_changed_path(&self.config, path)).collect();
-        self.diff_and_validate(&mut self.new_pending_writes(config.clone()), touched)
+        self.diff_and_validate(&mut self.new_staged_changes(config.clone()), touched)
     }
 
-    fn new_pending_writes(&self, config: ConfigTree) -> EvaluatedPlanWrites {
-        EvaluatedPlanWrites {
+    fn new_staged_changes(&self, config: ConfigTree) -> StagedStateChanges {
+        StagedStateChanges {
             config,
             credentials: self.credentials.clone(),
             changes: Vec::new(),
@@ -98,7 +98,7 @@ impl State {
     /// the result against the schema.
     fn diff_and_validate(
         &self,
-        pending: &mut EvaluatedPlanWrites,
+        pending: &mut StagedStateChanges,
         touched: BTreeSet<ConfigPath>,
     ) -> Result<(), ConfigViolation> {
         let mut covered: Option<ConfigPath> = None;
@@ -114,7 +114,7 @@ impl State {
             purge_deleted_accounts(&self.config, pending);
         }
         if pending.changes.iter().any(|change| change.path.starts_with(bucket_files::SECTION)) {
-            self.check_removed_buckets(&pending.config, pending.file_change.as_ref())
+            self.check_removed_buckets_are_empty(&pending.config, pending.file_change.as_ref())
                 .map_err(|why| ConfigViolation { at: bucket_files::SECTION.to_owned(), why })?;
         }
         config_validation::validate_config(
@@ -125,11 +125,11 @@ impl State {
         )
     }
 
-    fn evaluate_write(
+    fn stage_one_write(
         &self,
         write: &PlannedStateWrite,
         revision: u64,
-        pending: &mut EvaluatedPlanWrites,
+        pending: &mut StagedStateChanges,
         touched: &mut BTreeSet<ConfigPath>,
     ) -> Result<(), ConfigViolation> {
         let refused = |at: &str, why: String| ConfigViolation { at: at.to_owned(), why };
@@ -187,7 +187,7 @@ impl State {
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
-            PlannedStateWrite::File { change } => self.evaluate_file_change(change, pending)?,
+            PlannedStateWrite::File { change } => self.stage_bucket_file_change(change, pending)?,
         }
         Ok(())
     }
@@ -204,17 +204,17 @@ impl State {
         UserPasswordCredential { hash, one_time, one_time_until }
     }
 
-    fn add_api_token(&self, pending: &mut EvaluatedPlanWrites, id: &str, token: &ApiToken) {
+    fn add_api_token(&self, pending: &mut StagedStateChanges, id: &str, token: &ApiToken) {
         let expires_us = token.expires_us.map(|lasts| self.clock_us.saturating_add(lasts));
         pending.api_tokens.insert(Arc::from(id), ApiToken { expires_us, ..token.clone() });
     }
 
-    fn evaluate_file_change(
+    fn stage_bucket_file_change(
         &self,
-        change: &FileChange,
-        pending: &mut EvaluatedPlanWrites,
+        change: &BucketFileChange,
+        pending: &mut StagedStateChanges,
     ) -> Result<(), ConfigViolation> {
-        if let FileChange::Put { path, content } = change {
+        if let BucketFileChange::Put { path, content } = change {
             self.check_file_put(path, content.bytes)
                 .map_err(|why| ConfigViolation { at: path.clone(), why: why.to_string() })?;
         }
@@ -224,7 +224,7 @@ impl State {
 
     fn use_join_token(
         &self,
-        pending: &mut EvaluatedPlanWrites,
+        pending: &mut StagedStateChanges,
         id: &str,
         key_hash: &str,
     ) -> Result<(), String> {
@@ -238,7 +238,7 @@ impl State {
     }
 
     /// Commits evaluated writes to State. Returns the new revision, if there is one.
-    pub(crate) fn commit_writes(&mut self, pending: &EvaluatedPlanWrites) -> Option<u64> {
+    pub(crate) fn commit_writes(&mut self, pending: &StagedStateChanges) -> Option<u64> {
         for sequence in &pending.released {
             let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
             self.locks_held.release(&doubt.locks);
@@ -275,7 +275,7 @@ impl State {
             self.prune_past_device_actions();
         }
         if touches(crate::schedules::SECTION) {
-            self.restart_changed_schedules(&before);
+            self.reset_changed_schedule_cursors(&before);
         }
         Some(self.revision)
     }
@@ -295,7 +295,7 @@ fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
 
 /// Drops the credentials, join tokens and permits of deleted accounts. An account also counts as
 /// deleted if a rollback gives its name to a different account.
-fn purge_deleted_accounts(before: &ConfigTree, pending: &mut EvaluatedPlanWrites) {
+fn purge_deleted_accounts(before: &ConfigTree, pending: &mut StagedStateChanges) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
     if !pending.changes.iter().any(touches_users) {
@@ -316,7 +316,7 @@ fn purge_deleted_accounts(before: &ConfigTree, pending: &mut EvaluatedPlanWrites
 
 /// Drops the credentials of removed users, whichever job removed them. A user restored by a
 /// rollback therefore has no password.
-fn drop_orphan_credentials(pending: &mut EvaluatedPlanWrites) {
+fn drop_orphan_credentials(pending: &mut StagedStateChanges) {
     let touches_users = |change: &Change| {
         change.op != ChangeOp::Add && (change.path.is_empty() || change.path.starts_with("users"))
     };
@@ -344,7 +344,7 @@ mod tests {
         let set = |path: &str| PlannedStateWrite::Set { path: path.to_owned(), value: json!(1) };
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
             let writes: Vec<PlannedStateWrite> = paths.iter().map(|path| set(path)).collect();
-            let tried = state.evaluate_writes(&writes).unwrap();
+            let tried = state.stage_and_validate_writes(&writes).unwrap();
             let back = tree_diff::revert_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
             assert_eq!(tried.changes[0].path, "app/a");
@@ -362,18 +362,21 @@ mod tests {
         };
         state.clock_us = 7;
         let write = PlannedStateWrite::JoinToken { id: "t".into(), token };
-        let tried = state.evaluate_writes(&[write]).unwrap();
+        let tried = state.stage_and_validate_writes(&[write]).unwrap();
         assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
         assert_eq!(state.join_tokens["t"].expires_us, 107);
         let used =
             |key: &str| PlannedStateWrite::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
-        let tried = state.evaluate_writes(&[used("n12")]).unwrap();
+        let tried = state.stage_and_validate_writes(&[used("n12")]).unwrap();
         state.commit_writes(&tried);
-        assert!(state.evaluate_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
-        assert!(state.evaluate_writes(&[used("n13")]).is_err());
+        assert!(
+            state.stage_and_validate_writes(&[used("n12")]).is_ok(),
+            "its answer may have been lost"
+        );
+        assert!(state.stage_and_validate_writes(&[used("n13")]).is_err());
         let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };
-        assert!(after_a_shutdown.evaluate_writes(&[used("n12")]).is_err());
+        assert!(after_a_shutdown.stage_and_validate_writes(&[used("n12")]).is_err());
         state.clock_us = 107;
-        assert!(state.evaluate_writes(&[used("n12")]).is_err());
+        assert!(state.stage_and_validate_writes(&[used("n12")]).is_err());
     }
 }

@@ -47,7 +47,7 @@ impl State {
         let record = Arc::make_mut(&mut job.record_mut().commands[at]);
         record.result = EXPIRED.to_owned();
         record.evidence.get_or_insert_with(|| "its node did not say in time how it ended".into());
-        record.log = entry.with_entry_index_appended(&record.log);
+        record.log = entry.append_log_index(&record.log);
         entry.emit_command_event(job, &expire.key, node, EXPIRED);
         entry.wake_scheduler_and_agent();
         ApplyResult::Done
@@ -70,7 +70,7 @@ impl State {
 
     /// Adds the job to its device's past actions, if it has sent a request.
     pub(super) fn record_past_device_action(&mut self, job: &Job, outcome: Outcome, time: Time) {
-        let Some(aim) = job.own_device_action().filter(|_| job.has_device_request_intent()) else {
+        let Some(aim) = job.own_device_action().filter(|_| job.has_logged_device_request()) else {
             return;
         };
         let mut acts = self.past_device_actions(&aim.device).to_vec();
@@ -78,7 +78,7 @@ impl State {
             // Evict the least important device action. Actions that still put a cluster node at
             // risk, or that count as recent restarts, are evicted last.
             let weight = |act: &PastDeviceAction| {
-                (act.member_at_risk(self.clock_us), act.is_recent_restart(self.clock_us))
+                (act.node_at_risk_of_outage(self.clock_us), act.is_recent_restart(self.clock_us))
             };
             acts.remove((0..acts.len()).min_by_key(|at| weight(&acts[*at])).unwrap_or(0));
         }
@@ -109,13 +109,11 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device_action::{
-        self, ActionOnDevice, DeviceCommandFlags, JobPermitsAndDeviceAction,
-    };
+    use crate::device_action::{self, ActionOnDevice, DeviceCommandFlags, JobPermitScope};
     use crate::device_permit::Permit;
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
     use crate::raft_proposal::{
-        Body, CommandRunIntent, FinishJobProposal, JobPlan, JobSubmission, RequiredRights,
+        Body, CommandRunIntent, FinishJobProposal, JobPlan, JobSubmission, RequiredJobRights,
         ScheduleJobProposal,
     };
 
@@ -131,8 +129,8 @@ mod tests {
     fn start_act(state: &mut State, device: &str, restarts: bool) -> u64 {
         let aim =
             Some(ActionOnDevice { device: device.into(), restarts, ..ActionOnDevice::default() });
-        let scope = Some(Box::new(JobPermitsAndDeviceAction { permits: vec![1], aim, paid: None }));
-        let needs = Arc::new(RequiredRights { scope, ..RequiredRights::default() });
+        let scope = Some(Box::new(JobPermitScope { permits: vec![1], aim, paid: None }));
+        let needs = Arc::new(RequiredJobRights { scope, ..RequiredJobRights::default() });
         let call = JobSubmission {
             needs,
             locks: [device_action::device_action_lock(device)].into(),

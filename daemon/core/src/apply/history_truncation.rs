@@ -19,7 +19,7 @@ use tiebeam_proto::time::Time;
 /// when reading an old revision.
 pub const TREE_EVERY: u64 = 1_000;
 
-fn is_full_config_revision(revision: u64) -> bool {
+fn is_full_config_copy_due(revision: u64) -> bool {
     revision.is_multiple_of(TREE_EVERY)
 }
 
@@ -42,7 +42,7 @@ impl State {
     /// configuration in State until the job that created it is archived. `revision` is the newest
     /// revision.
     pub(super) fn retain_config_for_archive(&mut self, revision: u64) {
-        if is_full_config_revision(revision) {
+        if is_full_config_copy_due(revision) {
             self.retain_base_config(revision);
         }
     }
@@ -56,7 +56,7 @@ impl State {
         time: Time,
     ) {
         let revision =
-            job.result.result_revision.filter(|revision| is_full_config_revision(*revision));
+            job.result.result_revision.filter(|revision| is_full_config_copy_due(*revision));
         let Some(revision) = revision else { return };
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();

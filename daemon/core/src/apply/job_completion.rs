@@ -16,7 +16,7 @@ use tiebeam_proto::{Outcome, Stage};
 const UNLOCKED_DOUBTS_MAX: usize = 1_000;
 
 /// The distinct nodes of these commands.
-pub(super) fn command_nodes(commands: &[(String, u32)]) -> Vec<u32> {
+pub(super) fn distinct_nodes_of_commands(commands: &[(String, u32)]) -> Vec<u32> {
     let nodes: BTreeSet<u32> = commands.iter().map(|(_, node)| *node).collect();
     nodes.into_iter().collect()
 }
@@ -38,7 +38,7 @@ impl State {
         if self.is_indeterminate_outcome_stale(finish) {
             return ApplyResult::Stale;
         }
-        let (mut plan, pending) = match self.evaluate_plan_writes(&finish.plan) {
+        let (mut plan, pending) = match self.stage_successful_job_writes(&finish.plan) {
             Ok(pending) => (finish.plan.clone(), pending),
             Err(why) => {
                 let base = finish.plan.base_revision;
@@ -92,7 +92,7 @@ impl State {
     /// Releases a finished job's locks, or keeps them held ("in doubt") while a command's result is
     /// unknown.
     fn release_or_retain_locks(&mut self, job: &mut Job, finish: &FinishJobProposal) {
-        let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
+        let open: Vec<_> = job.unfinished_commands().map(|c| (c.key.clone(), c.node)).collect();
         let unknown = job
             .record
             .commands
@@ -119,7 +119,7 @@ impl State {
                 .filter(|one| one.result == crate::device_action::EXPIRED);
             commands.extend(expired.map(|command| (command.name.clone(), command.node)));
         } else {
-            locks = self.locks_kept_in_doubt(&job.locks, &command_nodes(&commands));
+            locks = self.locks_to_keep_in_doubt(&job.locks, &distinct_nodes_of_commands(&commands));
         }
         if commands.is_empty() {
             return;
@@ -162,7 +162,7 @@ impl State {
             return false;
         };
         finish.plan.outcome == Outcome::Indeterminate
-            && job.open_commands().next().is_none()
+            && job.unfinished_commands().next().is_none()
             && job.record.commands.iter().all(|command| command.is_definite())
     }
 

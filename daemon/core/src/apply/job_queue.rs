@@ -22,12 +22,12 @@ impl State {
             return result;
         }
         let run = submission.controls.as_ref().and_then(|controls| controls.scheduled.as_ref());
-        if run.is_some_and(|run| self.is_run_stale(run, submission)) {
+        if run.is_some_and(|run| self.is_scheduled_run_stale(run, submission)) {
             return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
         entry.add_log_index_to_job_record(&mut job);
-        if let Some(Err(why)) = run.map(|run| self.claim_due_time(run, &job.record.job)) {
+        if let Some(Err(why)) = run.map(|run| self.advance_schedule_cursor(run, &job.record.job)) {
             return self.decline_job(entry, job, why, entry.header.wall);
         }
         match self.authorize_submission(submission) {
@@ -55,8 +55,8 @@ impl State {
 
     /// Whether the master must submit a schedule's run anew. A new password of the owner must not
     /// decline the run, as it would decline a call.
-    fn is_run_stale(&self, run: &ScheduledRun, submission: &JobSubmission) -> bool {
-        !self.is_run_current(run)
+    fn is_scheduled_run_stale(&self, run: &ScheduledRun, submission: &JobSubmission) -> bool {
+        !self.is_scheduled_run_current(run)
             || self.user_entry_revision(&submission.user) != Some(submission.credential_revision)
     }
 
@@ -130,7 +130,7 @@ impl State {
             return self.time_out_waiting_job(entry, schedule.job, schedule.time);
         }
         let mut job = self.take_waiting_job(schedule.job);
-        let allowed = self.reauthorize_job(&job).map(|rule| self.access_rule_for_record(rule));
+        let allowed = self.reauthorize_job(&job).map(|rule| self.access_rule_audit_text(rule));
         let right = match allowed {
             Ok(right) => right,
             Err(denied) => {

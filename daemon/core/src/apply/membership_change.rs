@@ -108,7 +108,7 @@ impl State {
         let (node, raft_id) = match step {
             AutomaticMemberStatusChange::Joined { node, raft_id } => (node, raft_id),
             AutomaticMemberStatusChange::Supports { raft_id, level } => {
-                return self.apply_supported_level(*raft_id, *level);
+                return self.record_member_feature_level(*raft_id, *level);
             }
             AutomaticMemberStatusChange::Seated { .. } => {
                 let text = "a change of membership needs an entry of raft's own";

@@ -5,20 +5,20 @@
 //! would diverge. There is one file per kind of entry.
 
 mod audit_and_logins;
-mod change_control;
+mod audit_trail;
 mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
-mod database_step;
+mod database_failover_step;
 mod device_action;
-mod digest_chain_and_audit_data;
+mod feature_level_and_cluster_key;
 pub mod history_truncation;
 mod job_completion;
 mod job_queue;
-mod level_and_key_rotation;
 mod membership_change;
 mod node_command;
 mod observed_events;
+mod plan_and_confirm_checks;
 pub mod read_job_retention;
 mod single_entry_job;
 
@@ -152,20 +152,20 @@ impl State {
             Body::Revoke(revoke) => self.apply_revoke_token(entry, revoke),
             Body::Rehash(rehash) => self.apply_password_rehash(rehash),
             Body::Cut(cut) => self.apply_truncate_history(cut),
-            Body::Recorded(recorded) => self.apply_recorded_value(recorded),
+            Body::Recorded(recorded) => self.apply_memoized_job_value(recorded),
             Body::Member(step) => self.apply_member_status(entry, step),
             Body::Skipped(skipped) => self.apply_skipped_entry(entry, skipped),
             Body::Raise(raise) => self.apply_raise_feature_level(entry, raise),
             Body::Key(step) => self.apply_key_rotation(entry, step),
-            Body::Notice(notice) => self.apply_node_notice(entry, notice),
-            Body::Told(told) => self.apply_observations(entry, told),
+            Body::Notice(notice) => self.apply_clock_or_edit_notice(entry, notice),
+            Body::Told(told) => self.apply_node_audit_events(entry, told),
             Body::Expire(expire) => self.apply_device_request_expiry(entry, expire),
             Body::Acquire(acquire) => self.apply_acquire_lock(acquire),
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
-            Body::Database(step) => self.apply_database_step(entry, step),
+            Body::Database(step) => self.apply_database_failover_step(entry, step),
             Body::TokenUsed(used) => {
-                self.note_api_token_use(&used.id);
+                self.set_api_token_last_used(&used.id);
                 ApplyResult::Done
             }
             Body::RewindSchedules(_) => {
@@ -214,7 +214,7 @@ impl State {
             self.chain.reads += 1;
         }
         if record.mode == Mode::Scheduled {
-            self.record_run_outcome(&record);
+            self.record_scheduled_run_outcome(&record);
         }
         record
     }

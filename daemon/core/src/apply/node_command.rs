@@ -2,7 +2,7 @@
 //! results and recorded values.
 
 use super::ApplyContext;
-use super::job_completion::command_nodes;
+use super::job_completion::distinct_nodes_of_commands;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::{Job, JobNodeCommand};
 use crate::raft_proposal::{CommandEnded, CommandRunIntent, MemoizedJobValueProposal};
@@ -37,7 +37,7 @@ impl State {
             None if intent.terms.restores => None,
             None if job.cancel.is_some() => conflict("the job was cancelled"),
             None if self.clock_us >= job.deadline_us => conflict("the job's deadline passed"),
-            None if intent.terms.counts && !job.has_device_request_intent() => {
+            None if intent.terms.counts && !job.has_logged_device_request() => {
                 let denied = self.authorize_and_consume_permit(intent.job).err()?;
                 Some(refused_result(ErrorCode::Forbidden, &denied.to_string()))
             }
@@ -82,7 +82,7 @@ impl State {
             node: intent.node,
             result: result.to_owned(),
             evidence: (!is_member).then_some(evidence),
-            log: entry.with_entry_index_appended(&[]),
+            log: entry.append_log_index(&[]),
             ..CommandRecord::default()
         }));
         entry.emit_command_event(job, &intent.key, intent.node, result);
@@ -105,7 +105,7 @@ impl State {
         job.commands[at].ended = true;
         job.commands[at].sealed_result.clone_from(&ended.sealed_result);
         let stored_bytes: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
-        let log = entry.with_entry_index_appended(&job.record.commands[at].log);
+        let log = entry.append_log_index(&job.record.commands[at].log);
         let mut record = CommandRecord { log, ..ended.record.clone() };
         if stored_bytes + record.output.len() > JOB_OUTPUT_BYTES_MAX {
             record.output = "… (the job's room for output is used up)".to_owned();
@@ -150,7 +150,8 @@ impl State {
         if doubt.commands.is_empty() {
             self.doubts.remove(&ended.job);
         } else {
-            doubt.locks = self.locks_kept_in_doubt(&doubt.locks, &command_nodes(&doubt.commands));
+            doubt.locks = self
+                .locks_to_keep_in_doubt(&doubt.locks, &distinct_nodes_of_commands(&doubt.commands));
             self.locks_held.acquire(&doubt.locks);
             self.doubts.insert(ended.job, doubt);
         }
@@ -158,7 +159,7 @@ impl State {
         ApplyResult::Done
     }
 
-    pub(super) fn apply_recorded_value(
+    pub(super) fn apply_memoized_job_value(
         &mut self,
         recorded: &MemoizedJobValueProposal,
     ) -> ApplyResult {
@@ -306,9 +307,9 @@ mod tests {
         end_command(&mut state, "ok");
         let set =
             crate::raft_proposal::PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
-        let tried = state.evaluate_writes(&[set]).expect("it may be set");
+        let tried = state.stage_and_validate_writes(&[set]).expect("it may be set");
         state.commit_writes(&tried);
-        let read = crate::raft_proposal::ConfigPathRead { path: "app/a".into(), seen: None };
+        let read = crate::raft_proposal::ConfigReadSetEntry { path: "app/a".into(), seen: None };
         let plan =
             JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
@@ -327,11 +328,11 @@ mod tests {
     fn a_command_on_a_node_that_is_no_member_never_begins() {
         let state = state_with_command(12, Vec::new());
         let job = &state.jobs[&1];
-        assert_eq!(job.open_commands().count(), 0, "nobody would end it");
+        assert_eq!(job.unfinished_commands().count(), 0, "nobody would end it");
         let record = &job.record.commands[0];
         assert_eq!((record.result.as_str(), record.is_definite()), ("refused", true));
         assert!(record.evidence.is_some());
-        assert_eq!(state_with_command(11, Vec::new()).jobs[&1].open_commands().count(), 1);
+        assert_eq!(state_with_command(11, Vec::new()).jobs[&1].unfinished_commands().count(), 1);
     }
 
     #[test]

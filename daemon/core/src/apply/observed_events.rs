@@ -3,14 +3,14 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_observation::{
-    AuditObservation, AuditObservationBatch, CLOCK_SLACK_US, NodeObservedClusterEvent,
-    ObservationCursor, SpooledObservation,
+    AuditObservation, AuditObservationBatch, AuditSpoolCursor, CLOCK_SLACK_US,
+    NodeObservedClusterEvent, SpooledAuditObservation,
 };
 use crate::replicated_state::State;
 use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
 
 impl State {
-    pub(super) fn apply_observations(
+    pub(super) fn apply_node_audit_events(
         &mut self,
         entry: &mut ApplyContext,
         batch: &AuditObservationBatch,
@@ -23,18 +23,18 @@ impl State {
         for row in &batch.rows {
             if row.number > number {
                 number = row.number;
-                self.archive_observation(entry, batch, row);
+                self.archive_node_audit_event(entry, batch, row);
             }
         }
-        self.told.insert(batch.node, ObservationCursor { file: batch.file.clone(), number });
+        self.told.insert(batch.node, AuditSpoolCursor { file: batch.file.clone(), number });
         ApplyResult::Done
     }
 
-    fn archive_observation(
+    fn archive_node_audit_event(
         &mut self,
         entry: &mut ApplyContext,
         batch: &AuditObservationBatch,
-        row: &SpooledObservation,
+        row: &SpooledAuditObservation,
     ) {
         let by = batch.node;
         let after = Some(row.after);
@@ -85,7 +85,7 @@ mod tests {
     use serde_json::Value;
 
     fn batch(file: &str, numbers: &[u64]) -> Body {
-        let row = |number: &u64| SpooledObservation {
+        let row = |number: &u64| SpooledAuditObservation {
             number: *number,
             after: 0,
             fact: AuditObservation::Event(NodeObservedClusterEvent {

@@ -79,7 +79,8 @@ impl State {
                 let late = self.clock_us >= mark.clock_us.saturating_add(CHECKPOINT_INTERVAL_US);
                 let at_check =
                     chain.reads.is_multiple_of(MARK_READS_MIN) && reads >= MARK_READS_MIN;
-                reads > 0 && (late || at_check && reads >= self.reads_per_checkpoint())
+                reads > 0
+                    && (late || at_check && reads >= self.read_jobs_per_retention_checkpoint())
             }
         };
         if due {
@@ -93,7 +94,7 @@ impl State {
         }
     }
 
-    fn reads_per_checkpoint(&self) -> u64 {
+    fn read_jobs_per_retention_checkpoint(&self) -> u64 {
         integer_setting(&self.config, "history", "reads_keep_count") / MARKS_PER_KEEP_COUNT
     }
 }

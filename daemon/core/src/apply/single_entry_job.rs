@@ -1,7 +1,7 @@
 //! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
 
 use super::ApplyContext;
-use super::config_change::EvaluatedPlanWrites;
+use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
 use crate::idempotency_keys::RequestIdLookup;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
@@ -47,7 +47,7 @@ impl State {
                 );
             }
         }
-        let pending = match self.evaluate_plan_writes(&run.plan) {
+        let pending = match self.stage_successful_job_writes(&run.plan) {
             Ok(pending) => pending,
             Err(why) => {
                 return self.decline_job(entry, job, why, run.times.scheduled.unwrap_or(self.wall));
@@ -65,14 +65,16 @@ impl State {
 
     /// Evaluates the writes that a job has planned, without changing State. An unsuccessful job has
     /// no writes.
-    pub(super) fn evaluate_plan_writes(
+    pub(super) fn stage_successful_job_writes(
         &self,
         plan: &JobPlan,
-    ) -> Result<Option<EvaluatedPlanWrites>, String> {
+    ) -> Result<Option<StagedStateChanges>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
         }
-        self.evaluate_writes(&plan.writes).map(Some).map_err(|violation| violation.to_string())
+        self.stage_and_validate_writes(&plan.writes)
+            .map(Some)
+            .map_err(|violation| violation.to_string())
     }
 
     /// Returns the result for a submission that must not create a job: its request id is known or
@@ -112,9 +114,9 @@ impl State {
             self.requests.insert(&submission.user, key, id, clock, wall);
         }
         let mut job = Job::from_submission(submission, sequence, self.clock_us);
-        self.use_plan(&mut job);
+        self.mark_plan_used(&mut job);
         if let Some(plugin) = submission.controls.as_ref().and_then(|them| them.plugin.as_ref()) {
-            job.add_to_result_plan("plugin", serde_json::json!(plugin));
+            job.set_result_plan_field("plugin", serde_json::json!(plugin));
         }
         job
     }
@@ -134,7 +136,7 @@ impl State {
             )
             .to_string());
         }
-        Ok(self.access_rule_for_record(rule))
+        Ok(self.access_rule_audit_text(rule))
     }
 
     /// Ends a job with the outcome `declined`, because rights or rules refuse it, and archives its
@@ -162,17 +164,17 @@ impl State {
         entry: &mut ApplyContext,
         mut job: Job,
         plan: &JobPlan,
-        pending: Option<EvaluatedPlanWrites>,
+        pending: Option<StagedStateChanges>,
         time: Time,
     ) -> ApplyResult {
-        let refusal = self.change_control_refusal(&job, plan, pending.as_ref());
+        let refusal = self.failure_from_change_checks(&job, plan, pending.as_ref());
         let pending = pending.filter(|_| refusal.is_none());
         let plan = refusal.as_ref().unwrap_or(plan);
         if plan.dry_run.is_some() {
             job.record_mut().result.result_plan = plan.dry_run.clone();
         }
         if plan.outcome == Outcome::Ok {
-            self.apply_job_controls(&mut job, pending.as_ref());
+            self.save_plan_or_arm_revert(&mut job, pending.as_ref());
         }
         let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
         if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
@@ -196,7 +198,7 @@ impl State {
             return ApplyResult::Job { id, record: Some(record) };
         };
         job.record_mut().change = pending.map(|tried| tried.changes.into()).unwrap_or_default();
-        let section = config_change_record(&job, time);
+        let section = config_change_pseudo_command(&job, time);
         job.record_mut().commands.push(Arc::new(section));
         self.retain_config_for_archive(revision);
         job.change_index = Some(entry.index);
@@ -210,7 +212,7 @@ impl State {
 }
 
 /// Builds the entry in a record's commands that represents the configuration change itself.
-fn config_change_record(job: &Job, time: Time) -> CommandRecord {
+fn config_change_pseudo_command(job: &Job, time: Time) -> CommandRecord {
     CommandRecord {
         name: "config_change".to_owned(),
         node: job.record.scheduling.master,

@@ -1,16 +1,16 @@
 //! The decisions of the agent that runs one PostgreSQL instance.
 //!
 //! Every start of PostgreSQL is a start as a standby, and only an election makes a primary. The
-//! driver observes the server and calls [`PostgresAgentRules::next_action`]. It must make
-//! [`InstanceMetadata`] durable before it performs the action or sends the status.
+//! driver observes the server and calls [`PostgresAgentStateMachine::next_action`]. It must make
+//! [`PostgresDataMetadata`] durable before it performs the action or sends the status.
 
-pub mod observation;
+pub mod observations_and_actions;
 mod primary;
 mod standby;
 
-use crate::agent_protocol::{InstanceRole, InstanceSpec, InstanceStatus};
-use observation::{
-    InstanceObservation, PostgresAgentAction, ReplicationSettings, SynchronousStandbyNames,
+use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceSpec, PostgresInstanceStatus};
+use observations_and_actions::{
+    PostgresAgentAction, PostgresAgentObservation, ReplicationSettings, SynchronousStandbyNames,
 };
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::WalPosition;
@@ -34,7 +34,7 @@ fn retry_delay_ms(failures: u32) -> u64 {
 /// The durable record of an instance, stored beside its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct InstanceMetadata {
+pub struct PostgresDataMetadata {
     /// The log index at which the data's history began.
     pub base: u64,
     /// The member that kept this data current. 0 if the data was found to be stale.
@@ -60,11 +60,11 @@ pub struct InstanceMetadata {
 
 /// The agent's state machine. Only `metadata` outlives the process.
 #[derive(Clone, Debug, Default)]
-pub struct PostgresAgentRules {
-    pub metadata: InstanceMetadata,
+pub struct PostgresAgentStateMachine {
+    pub metadata: PostgresDataMetadata,
     /// Whether the driver should check that the primary is ready.
     pub needs_primary_check: bool,
-    in_epoch: AgentEpochProgress,
+    in_epoch: PostgresAgentEpochState,
     report: Option<WalPosition>,
     /// Whether the server runs, or should run, as far as the agent's own actions go.
     expects_server: bool,
@@ -83,7 +83,7 @@ pub struct PostgresAgentRules {
 
 /// The agent's memory of one epoch.
 #[derive(Clone, Debug, Default)]
-struct AgentEpochProgress {
+struct PostgresAgentEpochState {
     epoch: u32,
     is_deposed: bool,
     has_opened: bool,
@@ -106,21 +106,22 @@ struct AgentEpochProgress {
     primary_ready_since_ms: Option<u64>,
 }
 
-impl PostgresAgentRules {
-    pub fn new(metadata: InstanceMetadata) -> PostgresAgentRules {
-        PostgresAgentRules { metadata, ..PostgresAgentRules::default() }
+impl PostgresAgentStateMachine {
+    pub fn new(metadata: PostgresDataMetadata) -> PostgresAgentStateMachine {
+        PostgresAgentStateMachine { metadata, ..PostgresAgentStateMachine::default() }
     }
 
     /// The next action, or `None` to wait.
     pub fn next_action(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         self.report = None;
         self.needs_primary_check = false;
         if self.in_epoch.epoch != spec.failover.epoch {
-            self.in_epoch = AgentEpochProgress { epoch: spec.failover.epoch, ..Default::default() };
+            self.in_epoch =
+                PostgresAgentEpochState { epoch: spec.failover.epoch, ..Default::default() };
         }
         let is_spec_fresh = seen.now_ms - seen.spec_received_ms < SPEC_AGE_MAX_MS;
         self.update_timers(spec, seen, is_spec_fresh);
@@ -133,10 +134,10 @@ impl PostgresAgentRules {
             spec.failover.base == self.metadata.base && spec.failover.epoch < self.metadata.epoch;
         let action = if spec.failover.held {
             None
-        } else if self.must_fence(seen) {
+        } else if self.must_fence_isolated_primary(seen) {
             Some(PostgresAgentAction::StopImmediately)
         } else if is_spec_fresh && !is_spec_older {
-            self.follow_spec(spec, seen)
+            self.reconcile_with_spec(spec, seen)
         } else {
             None
         };
@@ -153,22 +154,28 @@ impl PostgresAgentRules {
         action
     }
 
-    fn update_timers(&mut self, spec: &InstanceSpec, seen: &InstanceObservation, is_fresh: bool) {
+    fn update_timers(
+        &mut self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+        is_fresh: bool,
+    ) {
         if is_fresh && spec.has_master {
             self.master_seen_ms = seen.spec_received_ms;
         }
-        let mut standbys = seen.poll().into_iter().flat_map(|poll| &poll.standbys);
+        let mut standbys = seen.last_poll_result().into_iter().flat_map(|poll| &poll.standbys);
         if standbys.any(|standby| standby.is_synchronous && standby.is_streaming) {
             self.standby_seen_ms = seen.now_ms;
         }
         if seen.is_stopped() && self.expects_server {
-            self.note_failure(seen.now_ms);
+            self.record_server_failure(seen.now_ms);
         }
         self.expects_server = !seen.is_stopped();
-        let is_streaming = seen.poll().is_some_and(|poll| poll.is_streaming);
+        let is_streaming = seen.last_poll_result().is_some_and(|poll| poll.is_streaming);
         self.streaming_since_ms =
             self.streaming_since_ms.or(Some(seen.now_ms)).filter(|_| is_streaming);
-        if self.streams_steadily(seen) || seen.poll().is_some() && seen.settings.is_open {
+        if self.streams_steadily(seen) || seen.last_poll_result().is_some() && seen.settings.is_open
+        {
             self.failures = 0;
             self.in_epoch.is_rebuild_unproven = false;
         }
@@ -176,46 +183,49 @@ impl PostgresAgentRules {
     }
 
     /// A standby whose primary lacks the WAL that it needs also streams, for a moment at each try.
-    fn streams_steadily(&self, seen: &InstanceObservation) -> bool {
+    fn streams_steadily(&self, seen: &PostgresAgentObservation) -> bool {
         self.streaming_since_ms.is_some_and(|since_ms| seen.now_ms - since_ms >= STEADY_STREAM_MS)
     }
 
     /// Delays the next rewind or rebuild. The instance has not failed, and can still report.
-    pub fn note_copy_failure(&mut self, now_ms: u64) {
+    pub fn record_resync_failure(&mut self, now_ms: u64) {
         self.in_epoch.copy_retry_at_ms = now_ms + retry_delay_ms(self.in_epoch.copy_failures);
         self.in_epoch.copy_failures += 1;
     }
 
     /// Delays the next start, because the server crashed or an action failed.
-    pub fn note_failure(&mut self, now_ms: u64) {
+    pub fn record_server_failure(&mut self, now_ms: u64) {
         self.retry_at_ms = now_ms + retry_delay_ms(self.failures);
         self.failures += 1;
         self.expects_server = false;
     }
 
-    fn may_be_primary(&self, seen: &InstanceObservation) -> bool {
-        let has_left_recovery = seen.poll().is_some_and(|poll| !poll.in_recovery);
+    fn may_have_been_promoted(&self, seen: &PostgresAgentObservation) -> bool {
+        let has_left_recovery = seen.last_poll_result().is_some_and(|poll| !poll.in_recovery);
         !seen.is_stopped() && (self.metadata.is_promoted || has_left_recovery)
     }
 
     /// Whether a primary without a master should stop. Stopping frees its waiting clients, and is
     /// not needed for safety.
-    fn must_fence(&self, seen: &InstanceObservation) -> bool {
+    fn must_fence_isolated_primary(&self, seen: &PostgresAgentObservation) -> bool {
         let lacks_standby = seen.settings.synchronous != SynchronousStandbyNames::Off
             && seen.now_ms - self.standby_seen_ms >= FENCE_AFTER_MS;
-        self.may_be_primary(seen)
+        self.may_have_been_promoted(seen)
             && seen.now_ms - self.master_seen_ms >= FENCE_AFTER_MS
             && (!self.in_epoch.has_opened || lacks_standby)
     }
 
-    fn follow_spec(
+    fn reconcile_with_spec(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
-        if state.last == spec.node && state.is_last_seeded() && seen.has_seed_directory {
-            return Some(self.install_seed(spec, seen));
+        if state.last == spec.node
+            && state.is_primary_freshly_initialized()
+            && seen.has_seed_directory
+        {
+            return Some(self.install_new_data_directory(spec, seen));
         }
         self.update_metadata(spec, seen);
         if seen.is_stopped() {
@@ -226,7 +236,9 @@ impl PostgresAgentRules {
         }
         self.stop_requested_ms = None;
         // The next start takes the higher limits from the control file.
-        if seen.poll().is_some_and(|poll| poll.is_replay_paused) && !self.may_be_primary(seen) {
+        if seen.last_poll_result().is_some_and(|poll| poll.is_replay_paused)
+            && !self.may_have_been_promoted(seen)
+        {
             return Some(PostgresAgentAction::StopFast);
         }
         if self.is_restart_due(spec, seen) {
@@ -235,40 +247,40 @@ impl PostgresAgentRules {
         if state.primary == Some(spec.node) {
             return self.run_as_primary(spec, seen);
         }
-        if self.may_be_primary(seen) || seen.is_server_hung {
+        if self.may_have_been_promoted(seen) || seen.is_server_hung {
             return Some(PostgresAgentAction::StopImmediately);
         }
         match state.primary {
             _ if seen.has_disk_failed => None,
-            None => self.report_position(spec, seen),
+            None => self.report_position_for_election(spec, seen),
             Some(primary) => self.run_as_standby(primary, spec, seen),
         }
     }
 
-    fn install_seed(
+    fn install_new_data_directory(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> PostgresAgentAction {
         if !seen.is_stopped() {
             return PostgresAgentAction::StopImmediately;
         }
         let reported = (spec.failover.won_epoch, spec.raft_id);
-        self.metadata = InstanceMetadata { reported, ..InstanceMetadata::default() };
+        self.metadata = PostgresDataMetadata { reported, ..PostgresDataMetadata::default() };
         self.update_metadata(spec, seen);
         PostgresAgentAction::InstallSeed
     }
 
     /// A requested restart waits for the end of an election. A deposed primary stops in immediate
     /// mode instead.
-    fn is_restart_due(&self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
+    fn is_restart_due(&self, spec: &PostgresInstanceSpec, seen: &PostgresAgentObservation) -> bool {
         let Some(primary) = spec.failover.primary else { return false };
         self.metadata.restart != spec.failover.restart_count(spec.node)
-            && seen.poll().is_some()
-            && (primary == spec.node || !self.may_be_primary(seen))
+            && seen.last_poll_result().is_some()
+            && (primary == spec.node || !self.may_have_been_promoted(seen))
     }
 
-    fn update_metadata(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) {
+    fn update_metadata(&mut self, spec: &PostgresInstanceSpec, seen: &PostgresAgentObservation) {
         let state = &spec.failover;
         let metadata = &mut self.metadata;
         let is_last = state.last == spec.node;
@@ -288,36 +300,38 @@ impl PostgresAgentRules {
         if metadata.base == state.base {
             metadata.epoch = metadata.epoch.max(state.epoch);
         }
-        if let Some(poll) = seen.poll().filter(|poll| !poll.in_recovery || poll.is_streaming) {
+        if let Some(poll) =
+            seen.last_poll_result().filter(|poll| !poll.in_recovery || poll.is_streaming)
+        {
             metadata.timeline = metadata.timeline.max(poll.position.timeline);
         }
     }
 
-    fn has_data(&self, seen: &InstanceObservation) -> bool {
+    fn has_data(&self, seen: &PostgresAgentObservation) -> bool {
         seen.has_data_directory && !self.metadata.is_incomplete
     }
 
-    fn is_trusted(&self, spec: &InstanceSpec) -> bool {
+    fn is_data_trusted(&self, spec: &PostgresInstanceSpec) -> bool {
         self.metadata.base == spec.failover.base && self.metadata.raft_id == spec.raft_id
     }
 
     fn stop(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         self.failures = 0;
         self.retry_at_ms = 0;
         if seen.is_stopped() {
             return None;
         }
-        self.metadata.was_stopped_by_job |= self.may_be_primary(seen);
+        self.metadata.was_stopped_by_job |= self.may_have_been_promoted(seen);
         if spec.stop_immediately {
             return Some(PostgresAgentAction::StopImmediately);
         }
         // The primary stops first, so that the standbys get its shutdown checkpoint.
         let waited_ms = seen.now_ms - *self.stop_requested_ms.get_or_insert(seen.now_ms);
-        let is_streaming = seen.poll().is_some_and(|poll| poll.is_streaming);
+        let is_streaming = seen.last_poll_result().is_some_and(|poll| poll.is_streaming);
         (spec.is_spare || !is_streaming || waited_ms >= PRIMARY_STOP_WAIT_MS)
             .then_some(PostgresAgentAction::StopFast)
     }
@@ -325,7 +339,7 @@ impl PostgresAgentRules {
     fn start(
         &mut self,
         settings: ReplicationSettings,
-        seen: &InstanceObservation,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         if seen.now_ms < self.retry_at_ms {
             return None;
@@ -338,15 +352,15 @@ impl PostgresAgentRules {
 
     /// Records that a rewind failed before it changed anything, so the data can still report. After
     /// a second such failure the instance is rebuilt, which keeps the data until the copy is done.
-    pub fn note_rewind_not_begun(&mut self) {
+    pub fn record_early_rewind_failure(&mut self) {
         self.metadata.is_incomplete = false;
         self.in_epoch.needs_rebuild = self.in_epoch.has_rewind_failed;
         self.in_epoch.has_rewind_failed = true;
     }
 
     /// Records that the data now is a copy of the primary's, by a rewind or a rebuild.
-    pub fn note_copy_finished(&mut self, spec: &InstanceSpec) {
-        self.metadata = InstanceMetadata {
+    pub fn record_resync_finished(&mut self, spec: &PostgresInstanceSpec) {
+        self.metadata = PostgresDataMetadata {
             base: spec.failover.base,
             // A rewind that finds no divergence copies nothing, so stale data stays stale.
             raft_id: if self.in_epoch.needs_rebuild { spec.raft_id } else { self.metadata.raft_id },
@@ -354,43 +368,47 @@ impl PostgresAgentRules {
             copied_in_epoch: spec.failover.epoch,
             has_superuser_password: true,
             restart: self.metadata.restart,
-            ..InstanceMetadata::default()
+            ..PostgresDataMetadata::default()
         };
-        self.in_epoch = AgentEpochProgress {
+        self.in_epoch = PostgresAgentEpochState {
             epoch: spec.failover.epoch,
             is_rebuild_unproven: self.in_epoch.needs_rebuild,
-            ..AgentEpochProgress::default()
+            ..PostgresAgentEpochState::default()
         };
     }
 
     /// The status that follows from the last call of [`Self::next_action`]. The driver adds the
     /// process id, paths, disk space and error text.
-    pub fn status(&self, spec: &InstanceSpec, seen: &InstanceObservation) -> InstanceStatus {
-        let role = match seen.poll() {
-            _ if seen.is_stopped() && !spec.running => InstanceRole::Stopped,
-            _ if seen.has_disk_failed || seen.is_server_hung => InstanceRole::Failed,
-            Some(poll) if !poll.in_recovery => InstanceRole::Primary,
-            Some(poll) if poll.is_streaming => InstanceRole::Standby,
+    pub fn status(
+        &self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> PostgresInstanceStatus {
+        let role = match seen.last_poll_result() {
+            _ if seen.is_stopped() && !spec.running => PostgresInstanceRole::Stopped,
+            _ if seen.has_disk_failed || seen.is_server_hung => PostgresInstanceRole::Failed,
+            Some(poll) if !poll.in_recovery => PostgresInstanceRole::Primary,
+            Some(poll) if poll.is_streaming => PostgresInstanceRole::Standby,
             None if self.in_epoch.copy_failures > 0 && seen.is_stopped() => {
-                InstanceRole::Rebuilding
+                PostgresInstanceRole::Rebuilding
             }
-            None if self.failures > 0 && seen.is_stopped() => InstanceRole::Failed,
-            None if seen.is_stopped() && spec.failover.held => InstanceRole::Stopped,
-            _ => InstanceRole::Starting,
+            None if self.failures > 0 && seen.is_stopped() => PostgresInstanceRole::Failed,
+            None if seen.is_stopped() && spec.failover.held => PostgresInstanceRole::Stopped,
+            _ => PostgresInstanceRole::Starting,
         };
-        let primary = seen.poll().filter(|poll| !poll.in_recovery);
+        let primary = seen.last_poll_result().filter(|poll| !poll.in_recovery);
         let lags = primary.into_iter().flat_map(|poll| {
             let named = poll.standbys.iter().filter(|s| s.epoch == Some(spec.failover.epoch));
             let streaming = named.filter(|standby| standby.is_streaming);
             streaming.map(|s| (s.node, poll.position.lsn.saturating_sub(s.flushed_lsn)))
         });
-        InstanceStatus {
+        PostgresInstanceStatus {
             revision: spec.revision,
             epoch: spec.failover.epoch,
             data_epoch: self.metadata.epoch.max(self.metadata.timeline),
             data_base: self.metadata.base,
             has_data: self.has_data(seen),
-            is_trusted: self.is_trusted(spec),
+            is_trusted: self.is_data_trusted(spec),
             role,
             report: self.report,
             is_deposed: self.in_epoch.is_deposed,
@@ -400,8 +418,8 @@ impl PostgresAgentRules {
             standbys: lags.collect(),
             error: self.stall_error(spec, seen),
             restart: self.metadata.restart,
-            timeline: seen.poll().map(|poll| poll.position.timeline),
-            ..InstanceStatus::default()
+            timeline: seen.last_poll_result().map(|poll| poll.position.timeline),
+            ..PostgresInstanceStatus::default()
         }
     }
 }

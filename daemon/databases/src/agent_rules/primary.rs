@@ -1,13 +1,13 @@
 //! The agent's rules for the winner of an election: promote, confirm the standbys, take writes.
 
-use super::observation::{
-    InstanceObservation, PostgresAgentAction, PostgresPollResult, ReplicationSettings,
-    RequestedCheckpoint, SynchronousStandbyNames,
+use super::observations_and_actions::{
+    PostgresAgentAction, PostgresAgentObservation, PostgresPollResult, ReplicationSettings,
+    RequestedPostgresCheckpoint, SynchronousStandbyNames,
 };
-use super::{FREE_BYTES_MIN, PostgresAgentRules};
-use crate::agent_protocol::InstanceSpec;
+use super::{FREE_BYTES_MIN, PostgresAgentStateMachine};
+use crate::agent_protocol::PostgresInstanceSpec;
 
-fn synchronous_names(spec: &InstanceSpec) -> SynchronousStandbyNames {
+fn synchronous_standby_names(spec: &PostgresInstanceSpec) -> SynchronousStandbyNames {
     let nodes = spec.failover.synchronous.clone();
     match nodes.is_empty() {
         true if spec.strict => SynchronousStandbyNames::Unmatched,
@@ -16,23 +16,23 @@ fn synchronous_names(spec: &InstanceSpec) -> SynchronousStandbyNames {
     }
 }
 
-impl PostgresAgentRules {
+impl PostgresAgentStateMachine {
     pub(super) fn run_as_primary(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let epoch = spec.failover.epoch;
         let was_promoted =
             self.metadata.promoted_epoch == epoch && self.metadata.base == spec.failover.base;
-        if self.may_be_primary(seen) {
+        if self.may_have_been_promoted(seen) {
             if !was_promoted || !self.metadata.is_promoted {
                 return Some(PostgresAgentAction::StopImmediately);
             }
             // A server that has run as the primary all along has the newest data, even if its node
             // has joined the cluster again.
             self.metadata.raft_id = spec.raft_id;
-            let poll = seen.poll()?;
+            let poll = seen.last_poll_result()?;
             if poll.in_recovery {
                 return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
             }
@@ -44,7 +44,7 @@ impl PostgresAgentRules {
             return self.manage_primary(spec, seen, poll);
         }
         let has_won = self.metadata.reported == (epoch, spec.raft_id)
-            && self.is_trusted(spec)
+            && self.is_data_trusted(spec)
             && self.has_data(seen);
         // A server is promoted once in an epoch. After a restart it may lack WAL that it had sent,
         // and would then write other WAL at the same positions of the same timeline.
@@ -52,7 +52,7 @@ impl PostgresAgentRules {
         if self.in_epoch.is_deposed || seen.has_disk_failed {
             return None;
         }
-        let position = match self.final_position(seen) {
+        let position = match self.detach_and_finish_replay(seen) {
             Ok(position) => position,
             Err(action) => return action,
         };
@@ -70,15 +70,15 @@ impl PostgresAgentRules {
 
     fn manage_primary(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
         poll: &PostgresPollResult,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
         let has_room = seen.free_bytes.is_none_or(|free| free >= FREE_BYTES_MIN);
         let settings = ReplicationSettings {
             upstream: None,
-            synchronous: synchronous_names(spec),
+            synchronous: synchronous_standby_names(spec),
             is_open: state.writable && has_room,
         };
         self.in_epoch.has_opened |= state.writable;
@@ -100,7 +100,9 @@ impl PostgresAgentRules {
             Some(last) if needs_checkpoint && last.generation != generation => {
                 return Some(PostgresAgentAction::Checkpoint { generation });
             }
-            Some(RequestedCheckpoint { is_done: false, .. }) if needs_checkpoint => return None,
+            Some(RequestedPostgresCheckpoint { is_done: false, .. }) if needs_checkpoint => {
+                return None;
+            }
             Some(_) => {}
         }
         if self.have_standbys_flushed(spec, poll) {
@@ -110,7 +112,11 @@ impl PostgresAgentRules {
     }
 
     /// Whether a standby of the current generation has every commit that did not wait for one.
-    fn have_standbys_flushed(&mut self, spec: &InstanceSpec, poll: &PostgresPollResult) -> bool {
+    fn have_standbys_flushed(
+        &mut self,
+        spec: &PostgresInstanceSpec,
+        poll: &PostgresPollResult,
+    ) -> bool {
         let state = &spec.failover;
         if state.synchronous.is_empty() {
             return !spec.strict;

@@ -1,12 +1,12 @@
 //! The agent's rules for an instance that is not the primary: report, follow, rewind and rebuild.
 
-use super::PostgresAgentRules;
-use super::observation::{
-    InstanceObservation, OldDataDisposal, PostgresAgentAction, PostgresServerState,
-    ReadyPrimaryCheck, ReplicationSettings, ReplicationUpstream,
+use super::PostgresAgentStateMachine;
+use super::observations_and_actions::{
+    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
+    PrimaryReadinessCheckResult, ReplicationSettings, ReplicationUpstream,
 };
-use crate::agent_protocol::InstanceSpec;
-use tiebeam_core::database_failover::{RequiredElectionReports, WalPosition};
+use crate::agent_protocol::PostgresInstanceSpec;
+use tiebeam_core::database_failover::{FailoverElectionRule, WalPosition};
 
 /// Replay can idle once with WAL left, so it must idle this long if it is behind the receiver.
 const IDLE_CONFIRMATION_MS: u64 = 300;
@@ -17,16 +17,16 @@ const FRESH_COPY_STALL_TIMEOUT_MS: u64 = 600_000;
 /// A check of the primary is repeated after this time, and is void after twice this time.
 const PRIMARY_CHECK_EVERY_MS: u64 = 2_000;
 
-fn following(upstream: ReplicationUpstream) -> ReplicationSettings {
+fn standby_settings(upstream: ReplicationUpstream) -> ReplicationSettings {
     ReplicationSettings { upstream: Some(upstream), ..ReplicationSettings::default() }
 }
 
-impl PostgresAgentRules {
+impl PostgresAgentStateMachine {
     /// Leaves the primary and replays all local WAL. Returns the position once it is final, and
     /// until then the action that leads there, if any.
-    pub(super) fn final_position(
+    pub(super) fn detach_and_finish_replay(
         &mut self,
-        seen: &InstanceObservation,
+        seen: &PostgresAgentObservation,
     ) -> Result<WalPosition, Option<PostgresAgentAction>> {
         let idle_since = self.idle_since.take();
         let detached = ReplicationSettings::default();
@@ -36,7 +36,7 @@ impl PostgresAgentRules {
         if seen.settings != detached {
             return Err(Some(PostgresAgentAction::Configure(detached)));
         }
-        let poll = seen.poll().filter(|poll| poll.has_loaded_settings).ok_or(None)?;
+        let poll = seen.last_poll_result().filter(|poll| poll.has_loaded_settings).ok_or(None)?;
         if poll.has_wal_receiver {
             return Err(Some(PostgresAgentAction::StopWalReceiver));
         }
@@ -61,19 +61,19 @@ impl PostgresAgentRules {
         Ok(poll.position)
     }
 
-    pub(super) fn report_position(
+    pub(super) fn report_position_for_election(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         if !self.has_data(seen) {
             return None;
         }
-        let position = match self.final_position(seen) {
+        let position = match self.detach_and_finish_replay(seen) {
             Ok(position) => position,
             Err(action) => return action,
         };
-        if self.is_trusted(spec) || spec.failover.needs != RequiredElectionReports::Usual {
+        if self.is_data_trusted(spec) || spec.failover.needs != FailoverElectionRule::Usual {
             self.metadata.reported = (spec.failover.epoch, spec.raft_id);
             self.report = Some(position);
         }
@@ -83,8 +83,8 @@ impl PostgresAgentRules {
     pub(super) fn run_as_standby(
         &mut self,
         primary: u32,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
         let is_obsolete = self.metadata.base != state.base;
@@ -94,7 +94,11 @@ impl PostgresAgentRules {
             return self.copy_from_primary(spec, seen);
         }
         let upstream = |uses_epoch_name| {
-            following(ReplicationUpstream { node: primary, epoch: state.epoch, uses_epoch_name })
+            standby_settings(ReplicationUpstream {
+                node: primary,
+                epoch: state.epoch,
+                uses_epoch_name,
+            })
         };
         // A fresh copy needs its primary's WAL to become consistent.
         if seen.is_stopped() && self.metadata.copied_in_epoch == state.epoch {
@@ -102,7 +106,7 @@ impl PostgresAgentRules {
         }
         let is_connected = seen.settings.upstream.is_some_and(|to| to.epoch == state.epoch);
         if seen.is_stopped() || !is_connected {
-            let position = match self.final_position(seen) {
+            let position = match self.detach_and_finish_replay(seen) {
                 Ok(position) => position,
                 Err(action) => return action,
             };
@@ -114,23 +118,23 @@ impl PostgresAgentRules {
         }
         // A diverged standby reports its old position as flushed. So it takes the name that commits
         // wait for only when its own replay is on the primary's timeline.
-        let position = seen.poll()?.position;
+        let position = seen.last_poll_result()?.position;
         let is_on_timeline = position.timeline == state.epoch;
-        if is_on_timeline && !self.is_trusted(spec) {
+        if is_on_timeline && !self.is_data_trusted(spec) {
             self.trust_once_caught_up(position, spec, seen);
         }
-        let settings = upstream(is_on_timeline && self.is_trusted(spec));
+        let settings = upstream(is_on_timeline && self.is_data_trusted(spec));
         (seen.settings != settings).then_some(PostgresAgentAction::Configure(settings))
     }
 
     fn trust_once_caught_up(
         &mut self,
         position: WalPosition,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) {
         if self.in_epoch.catch_up_lsn.is_none() {
-            let primary = self.ready_primary(spec, seen);
+            let primary = self.recent_primary_readiness(spec, seen);
             self.in_epoch.catch_up_lsn = primary.map(|primary| primary.flushed_lsn);
         }
         if self.in_epoch.catch_up_lsn.is_some_and(|lsn| position.lsn >= lsn) {
@@ -139,18 +143,22 @@ impl PostgresAgentRules {
     }
 
     /// The last check of the primary, if it is recent. Asks the driver for a new one in time.
-    fn ready_primary(
+    fn recent_primary_readiness(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
-    ) -> Option<ReadyPrimaryCheck> {
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> Option<PrimaryReadinessCheckResult> {
         let check = seen.ready_primary.filter(|check| check.epoch == spec.failover.epoch);
         let age_ms = check.map_or(u64::MAX, |check| seen.now_ms - check.checked_ms);
         self.needs_primary_check |= age_ms >= PRIMARY_CHECK_EVERY_MS;
         check.filter(|_| age_ms < 2 * PRIMARY_CHECK_EVERY_MS)
     }
 
-    fn has_stalled(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
+    fn has_stalled(
+        &mut self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> bool {
         let before = self.in_epoch.stalled_since.take();
         let progress = match &seen.server {
             _ if self.streams_steadily(seen) => return false,
@@ -165,7 +173,7 @@ impl PostgresAgentRules {
         if seen.now_ms - since_ms < PRIMARY_CHECK_EVERY_MS {
             return false;
         }
-        if self.ready_primary(spec, seen).is_none() {
+        if self.recent_primary_readiness(spec, seen).is_none() {
             self.in_epoch.primary_ready_since_ms = None;
             return false;
         }
@@ -178,8 +186,8 @@ impl PostgresAgentRules {
     /// The error of a standby that has neither streamed nor replayed for too long.
     pub(super) fn stall_error(
         &self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<String> {
         let (_, since_ms) = self.in_epoch.stalled_since.filter(|_| spec.running)?;
         let text = "it gets no WAL from the primary; check the port, and PostgreSQL's log";
@@ -189,13 +197,13 @@ impl PostgresAgentRules {
 
     fn copy_from_primary(
         &mut self,
-        spec: &InstanceSpec,
-        seen: &InstanceObservation,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
         // An instance that needs a rewind runs on until the primary is ready, so that it can report
         // at once if that primary fails.
-        let is_primary_ready = self.ready_primary(spec, seen).is_some();
+        let is_primary_ready = self.recent_primary_readiness(spec, seen).is_some();
         // The server stops before a rebuild, or it could confirm a commit that the copy lacks.
         if !seen.is_stopped() && (is_primary_ready || self.in_epoch.needs_rebuild) {
             return Some(PostgresAgentAction::StopFast);
@@ -208,11 +216,11 @@ impl PostgresAgentRules {
             return Some(PostgresAgentAction::Rewind);
         }
         let disposal = if self.metadata.base != state.base {
-            OldDataDisposal::SetAside
+            OldDataDirectoryPolicy::SetAside
         } else if state.quorum.contains(&spec.node) {
-            OldDataDisposal::RemoveAfterCopy
+            OldDataDirectoryPolicy::RemoveAfterCopy
         } else {
-            OldDataDisposal::RemoveIfNoRoom
+            OldDataDirectoryPolicy::RemoveIfNoRoom
         };
         Some(PostgresAgentAction::Rebuild(disposal))
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 pub struct BmcFirmwareInventory {
     /// The installed firmware components. Empty if the poll was watching a BMC task and that task
     /// was still running.
-    pub items: Vec<FirmwareItem>,
+    pub items: Vec<FirmwareInventoryItem>,
     /// The newest tasks that are about firmware, the newest first.
     pub tasks: Vec<BmcTask>,
     /// The reason why the BMC cannot take an image from a node.
@@ -57,7 +57,7 @@ pub enum FirmwarePollDepth {
 /// A component in a BMC's firmware inventory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FirmwareItem {
+pub struct FirmwareInventoryItem {
     /// The component's stable name, which updates do not change.
     pub target: String,
     /// The `Id` of the component's Redfish resource, which may contain the version.
@@ -94,7 +94,7 @@ pub fn resource_id(path: &str) -> &str {
 
 impl BmcFirmwareInventory {
     /// The firmware component whose stable name is `target`.
-    pub fn find_item_by_target(&self, target: &str) -> Option<&FirmwareItem> {
+    pub fn find_item_by_target(&self, target: &str) -> Option<&FirmwareInventoryItem> {
         self.items.iter().find(|item| item.target == target)
     }
 
@@ -112,7 +112,7 @@ impl BmcFirmwareInventory {
     }
 }
 
-impl FirmwareItem {
+impl FirmwareInventoryItem {
     /// The software ids that images are matched against. The id 0 is omitted, because BMCs use it
     /// for components without an id.
     pub fn software_ids(&self) -> impl Iterator<Item = &String> {
@@ -131,9 +131,9 @@ impl FirmwareItem {
         resources: &[(String, Value)],
         own: &str,
         systems: &[String],
-    ) -> Vec<FirmwareItem> {
+    ) -> Vec<FirmwareInventoryItem> {
         let mut items = Vec::from_iter(resources.iter().filter_map(|(path, resource)| {
-            let mut item = FirmwareItem::from_resource(path, resource);
+            let mut item = FirmwareInventoryItem::from_resource(path, resource);
             profile.add_oem_item_details(resource, &mut item);
             let links = || resource["RelatedItem"].as_array().into_iter().flatten();
             let owns = |system: &&String| {
@@ -145,7 +145,7 @@ impl FirmwareItem {
             let owners = Vec::from_iter(systems.iter().filter(owns).map(|path| resource_id(path)));
             let is_shared = systems.len() > 1 && owners.len() != 1;
             (owners.is_empty() || owners.contains(&resource_id(own)))
-                .then_some(FirmwareItem { is_shared, ..item })
+                .then_some(FirmwareInventoryItem { is_shared, ..item })
         }));
         items.sort_by_key(|item| (item.target.clone(), item.is_repeated));
         items.dedup_by(|twin, first| twin.target == first.target && twin.is_repeated);
@@ -155,7 +155,7 @@ impl FirmwareItem {
         items
     }
 
-    fn from_resource(path: &str, resource: &Value) -> FirmwareItem {
+    fn from_resource(path: &str, resource: &Value) -> FirmwareInventoryItem {
         let id = sanitized_string(&resource["Id"]).unwrap_or_else(|| resource_id(path).to_owned());
         let name = sanitized_string(&resource["Name"]).unwrap_or_default();
         let useful_name =
@@ -166,7 +166,7 @@ impl FirmwareItem {
         } else {
             useful_name.filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()))
         };
-        FirmwareItem {
+        FirmwareInventoryItem {
             target: target.unwrap_or_else(|| id.clone()),
             id,
             name,
@@ -174,7 +174,7 @@ impl FirmwareItem {
             software_id: sanitized_string(&resource["SoftwareId"]),
             version: sanitized_string(&resource["Version"]).unwrap_or_default(),
             is_fixed: resource["Updateable"] == false,
-            ..FirmwareItem::default()
+            ..FirmwareInventoryItem::default()
         }
     }
 }

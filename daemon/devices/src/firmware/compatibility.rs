@@ -1,7 +1,7 @@
 //! The `fits` field of a firmware image, which selects the machines and components that the image
 //! is compatible with.
 
-use super::bmc_inventory::FirmwareItem;
+use super::bmc_inventory::FirmwareInventoryItem;
 use super::image::matches_any_pattern;
 use crate::device_config::HardwareIdentity;
 use crate::probe_protocol::BmcSystem;
@@ -42,7 +42,7 @@ fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
 
 impl FirmwareMatchPatterns {
     /// Whether the patterns are specific enough to identify the intended machines.
-    pub fn is_specific(&self) -> bool {
+    pub fn identifies_target_hardware(&self) -> bool {
         let names_machines = !self.makers.is_empty() || !self.models.is_empty();
         !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
     }
@@ -52,7 +52,7 @@ impl FirmwareMatchPatterns {
     pub fn find_mismatch(
         &self,
         system: &BmcSystem,
-        item: &FirmwareItem,
+        item: &FirmwareInventoryItem,
     ) -> Option<FirmwareMismatchReason> {
         match self.matches_by_id(item) {
             Some(true) if self.targets.is_empty() || item.matches_name_patterns(&self.targets) => {
@@ -77,7 +77,7 @@ impl FirmwareMatchPatterns {
 
     /// Whether a software id or the PCI ids match; `None` if the image and the component have no
     /// kind of id in common.
-    fn matches_by_id(&self, item: &FirmwareItem) -> Option<bool> {
+    fn matches_by_id(&self, item: &FirmwareInventoryItem) -> Option<bool> {
         let is_of_class =
             item.class.is_none() || !is_excluded_by_patterns(&self.classes, item.class.as_ref());
         let has_ids = item.software_ids().next().is_some() && self.ids.iter().any(|id| id != "0");
@@ -118,7 +118,7 @@ impl FirmwareMatchPatterns {
         &self,
         mismatch: FirmwareMismatchReason,
         is: &HardwareIdentity,
-        item: &FirmwareItem,
+        item: &FirmwareInventoryItem,
     ) -> String {
         let (rule, wanted, found) = match mismatch {
             FirmwareMismatchReason::Target => ("target", &self.targets, Some(&item.target)),
@@ -134,7 +134,7 @@ impl FirmwareMatchPatterns {
     }
 
     /// Whether both images list machine models, and have no model in common.
-    fn is_for_other_models(&self, other: &FirmwareMatchPatterns) -> bool {
+    fn has_disjoint_models(&self, other: &FirmwareMatchPatterns) -> bool {
         let own = &self.models;
         let theirs = &other.models;
         !own.is_empty()
@@ -145,8 +145,8 @@ impl FirmwareMatchPatterns {
 
     /// Whether two images share a software id but list different machine models. An iDRAC needs
     /// both images in that case.
-    pub fn differs_by_model_alone(&self, other: &FirmwareMatchPatterns) -> bool {
-        matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
+    pub fn shares_id_across_models(&self, other: &FirmwareMatchPatterns) -> bool {
+        matches_any_text(&self.ids, &other.ids) && self.has_disjoint_models(other)
     }
 
     /// Whether two images apply to some of the same components and machines.
@@ -154,7 +154,7 @@ impl FirmwareMatchPatterns {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)
                 || matches_any_text(&self.ids, &other.ids))
-            && !self.is_for_other_models(other)
+            && !self.has_disjoint_models(other)
     }
 }
 

@@ -134,7 +134,7 @@ fn build_image_fields(component: &XmlElement) -> Value {
         "component": kind,
         "version": component.attribute("vendorVersion"),
         "released": released.map(|time| time.to_string()),
-        "fits": build_compatibility_field(component, ids),
+        "fits": build_match_patterns(component, ids),
         "restart": (!is_bmc).then_some("host"),
         "restart_if_staged": (!is_bmc && !needs_restart).then_some(true),
         "evacuate": is_bmc.then_some(false),
@@ -143,7 +143,7 @@ fn build_image_fields(component: &XmlElement) -> Value {
     merge_patch(None, &fields)
 }
 
-fn build_compatibility_field(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
+fn build_match_patterns(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
     let models = component.find_all("SupportedSystems/Brand/Model");
     let number = |model: &&XmlElement| u32::from_str_radix(model.attribute("systemID"), 16).ok();
     let systems = models.iter().filter_map(number).map(|id| format!("{id:04X}"));

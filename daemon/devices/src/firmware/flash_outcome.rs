@@ -4,7 +4,7 @@
 use super::bmc_inventory::BmcFirmwareInventory;
 use super::image::FirmwareImageMetadata;
 use super::image_store_protocol::ImageDownloadCompleteness;
-use super::version_ordering::is_not_installed;
+use super::version_ordering::means_no_firmware_installed;
 use serde::{Deserialize, Serialize};
 
 /// The number of BMC polls that must report the same firmware version.
@@ -65,7 +65,7 @@ impl FirmwareWriteOutcome {
 /// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
 /// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
 /// whose BMC has the file.
-pub fn upload_transfer_state(status: Option<u16>) -> ImageDownloadCompleteness {
+pub fn upload_completeness_from_status(status: Option<u16>) -> ImageDownloadCompleteness {
     if matches!(status, Some(300..500)) {
         ImageDownloadCompleteness::Nothing
     } else {
@@ -96,7 +96,7 @@ impl ObservedFirmwareVersion {
     ) -> Option<ObservedFirmwareVersion> {
         let version = &now
             .find_item_by_target(target)
-            .filter(|item| !is_not_installed(&item.version))?
+            .filter(|item| !means_no_firmware_installed(&item.version))?
             .version;
         if image.matches_version(version) {
             return Some(ObservedFirmwareVersion::New(version.clone()));
@@ -109,8 +109,9 @@ impl ObservedFirmwareVersion {
         let changed = now.items.iter().find(|item| {
             let old = before
                 .find_item_by_target(&item.target)
-                .filter(|old| !is_not_installed(&old.version));
-            !is_not_installed(&item.version) && old.is_some_and(|old| old.version != item.version)
+                .filter(|old| !means_no_firmware_installed(&old.version));
+            !means_no_firmware_installed(&item.version)
+                && old.is_some_and(|old| old.version != item.version)
         });
         Some(changed.map_or(ObservedFirmwareVersion::Old, |item| {
             ObservedFirmwareVersion::Other(format!(

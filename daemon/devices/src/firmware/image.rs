@@ -152,7 +152,11 @@ impl FirmwareImageMetadata {
         };
         let rules = [
             (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
-            (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
+            (
+                image.fits.identifies_target_hardware(),
+                "fits",
+                "give `ids`, or `targets` and `models`",
+            ),
             (is_ordered(&image.order), "order", "give a dotted number such as 1.15.2"),
             (
                 image.released.is_some() == image.release_time().is_some(),

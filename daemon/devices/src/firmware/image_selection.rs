@@ -1,9 +1,9 @@
 //! Selects the image for a component, or names the rule that prevents an update.
 
-use super::bmc_inventory::FirmwareItem;
+use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMismatchReason;
 use super::image::{DEFAULT_TAG, FirmwareImageMetadata, FirmwareImagesByName};
-use super::version_ordering::{FirmwareVersionSortKey, is_not_installed};
+use super::version_ordering::{FirmwareVersionSortKey, means_no_firmware_installed};
 use crate::probe_protocol::BmcSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -36,13 +36,13 @@ pub type NamedImage<'a> = (&'a String, &'a FirmwareImageMetadata);
 
 /// Selects among the stored images for one firmware item of one machine.
 #[derive(Clone, Copy)]
-pub struct ImageSelector<'a> {
+pub struct FirmwareImageSelector<'a> {
     pub images: &'a FirmwareImagesByName,
     pub system: &'a BmcSystem,
-    pub item: &'a FirmwareItem,
+    pub item: &'a FirmwareInventoryItem,
 }
 
-impl<'a> ImageSelector<'a> {
+impl<'a> FirmwareImageSelector<'a> {
     fn rollback_image(self) -> Option<NamedImage<'a>> {
         self.image_for_version(&self.item.version)
     }
@@ -155,7 +155,7 @@ impl<'a> ImageSelector<'a> {
         self,
         request: &FirmwareSelectionOptions,
     ) -> Result<(NamedImage<'a>, Option<String>), String> {
-        if is_not_installed(&self.item.version) {
+        if means_no_firmware_installed(&self.item.version) {
             return Err("nothing is installed there".to_owned());
         }
         let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
@@ -201,7 +201,7 @@ impl<'a> ImageSelector<'a> {
     }
 
     /// A note for the operator if the BMC holds the only copy of the version to roll back to.
-    pub fn rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
+    pub fn bmc_only_rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
         let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }

@@ -1,7 +1,7 @@
 //! Requests to a node's firmware image store. Nodes of different versions exchange these requests,
 //! so fields may only be added, each with a default.
 
-use super::bmc_inventory::FirmwareItem;
+use super::bmc_inventory::FirmwareInventoryItem;
 use super::image::FirmwareFileNameSizeHash;
 use crate::network_address::ValidatedNetworkAddress;
 use crate::probe_protocol::{BmcSystem, DeviceCredentials};
@@ -71,12 +71,12 @@ pub struct FirmwareDownloadUrlParts {
 
 impl ImageTransferId {
     /// The key under which the job records this attempt's [`FirmwareDownloadUrlParts`].
-    pub fn image_offer_key(self) -> String {
+    pub fn download_url_memo_key(self) -> String {
         format!("offer-{}", self.nth)
     }
 
     /// The key under which the job records that this transfer attempt is closed.
-    pub fn closed_key(self) -> String {
+    pub fn transfer_closed_memo_key(self) -> String {
         format!("closed-{}", self.nth)
     }
 
@@ -149,7 +149,7 @@ pub struct FirmwareImportRequest {
 pub struct DellCatalogImportOptions {
     /// Each model among the registered machines, with all firmware components found on machines of
     /// that model.
-    pub machines: Vec<(BmcSystem, Vec<FirmwareItem>)>,
+    pub machines: Vec<(BmcSystem, Vec<FirmwareInventoryItem>)>,
     /// Patterns of additional machine models, for which every package is imported.
     pub models: Vec<String>,
     /// Whether to import every package in the catalog.

@@ -12,7 +12,7 @@ pub mod dell_catalog;
 pub mod flash_outcome;
 pub mod hpe_fwpkg;
 pub mod image;
-pub mod image_metadata;
+pub mod image_description_parser;
 pub mod image_selection;
 pub mod image_store_protocol;
 pub mod vendor_profiles;

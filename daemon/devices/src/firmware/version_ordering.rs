@@ -9,7 +9,7 @@ pub struct FirmwareVersionSortKey {
 }
 
 /// Whether a reported version string means that no firmware is installed.
-pub fn is_not_installed(text: &str) -> bool {
+pub fn means_no_firmware_installed(text: &str) -> bool {
     ["", "undefined", "n/a", "na"].contains(&text.trim().to_lowercase().as_str())
 }
 

@@ -35,10 +35,10 @@ pub const PREFIX: &str = "/api/v1";
 const V2_PREFIX: &str = "/api/v2";
 
 /// An error response: its HTTP status and the error.
-struct ApiRefusal(StatusCode, RpcError);
+struct ApiHttpError(StatusCode, RpcError);
 
-impl From<RpcError> for ApiRefusal {
-    fn from(error: RpcError) -> ApiRefusal {
+impl From<RpcError> for ApiHttpError {
+    fn from(error: RpcError) -> ApiHttpError {
         let status = match error.code {
             _ if error.is_no_such() => StatusCode::NOT_FOUND,
             ErrorCode::UnknownJobId => StatusCode::NOT_FOUND,
@@ -54,7 +54,7 @@ impl From<RpcError> for ApiRefusal {
             | ErrorCode::UnknownJob => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         };
-        ApiRefusal(status, error)
+        ApiHttpError(status, error)
     }
 }
 
@@ -107,8 +107,8 @@ pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpR
     let query = ParsedApiQueryString::from_request(parts);
     match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
-        Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => basic_challenge_response(parts),
-        Err(ApiRefusal(status, error)) => {
+        Err(ApiHttpError(StatusCode::UNAUTHORIZED, _)) => basic_challenge_response(parts),
+        Err(ApiHttpError(status, error)) => {
             let mut answer = response_rendering::error_response(status, &error, &query);
             if status == StatusCode::SERVICE_UNAVAILABLE {
                 answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -122,7 +122,7 @@ async fn serve_route(
     context: &RequestContext,
     parts: &Parts,
     query: &ParsedApiQueryString,
-) -> Result<HttpResponse, ApiRefusal> {
+) -> Result<HttpResponse, ApiHttpError> {
     let (route, name) = Route::find(parts.uri.path())?;
     post_routes::reject_post_body(parts)?;
     route.validate_query(query)?;
@@ -135,7 +135,7 @@ async fn serve_route(
             status(devices, &checks.replace("{}", &name)).await?
         }
         ApiRouteAction::CheckOrDevice => match status("", &name).await {
-            Err(ApiRefusal(_, error))
+            Err(ApiHttpError(_, error))
                 if error.field.as_deref() == Some("checks") && !query.has_device_filter() =>
             {
                 status(&name, "").await?
@@ -169,12 +169,12 @@ async fn run_unrecorded_read_job(
     context: &RequestContext,
     job: &str,
     params: Value,
-) -> Result<Value, ApiRefusal> {
+) -> Result<Value, ApiHttpError> {
     let arguments = vec![job.into(), json!({"params": params, "volatile": true})];
     let mut result = context.dispatch_rpc_call("job_exec", Params::Positional(arguments)).await?;
     if result["result_code"] != 0 {
         let why = result["result_desc"].as_str().unwrap_or_default();
-        return Err(ApiRefusal(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
+        return Err(ApiHttpError(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
     }
     Ok(result["result_output"].take())
 }

@@ -1,7 +1,7 @@
 //! The POST routes. Each starts one job, and responds with that job's URL.
 
 use super::routes::{ParsedApiQueryString, ResponseFormat};
-use super::{ApiRefusal, PREFIX, run_unrecorded_read_job};
+use super::{ApiHttpError, PREFIX, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
 use crate::rpc_dispatch::RequestContext;
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
@@ -26,7 +26,7 @@ pub fn reject_post_body(parts: &Parts) -> Result<(), RpcError> {
 pub(super) async fn start_job_from_post(
     context: &RequestContext,
     query: &ParsedApiQueryString,
-) -> Result<HttpResponse, ApiRefusal> {
+) -> Result<HttpResponse, ApiHttpError> {
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
     let rule = query.last_value("rule");
     let task = query.last_value("task_name").unwrap_or("reboot");
@@ -50,8 +50,7 @@ pub(super) async fn start_job_from_post(
         context
             .dispatch_rpc_call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
-    let id = match (start(call).await, job_call_for_loan_or_return(device, task, reason.as_deref()))
-    {
+    let id = match (start(call).await, job_call_for_hold_task(device, task, reason.as_deref())) {
         // Fall back to the built-in task `loan` or `return` only if no site-defined program has the
         // task's name.
         (Err(error), Some(call))
@@ -89,7 +88,7 @@ fn job_call_for_task(device: &str, task: &str) -> Value {
 
 /// The job call for the task `loan` or `return`, which places or releases a hold (reservation) on
 /// the device.
-fn job_call_for_loan_or_return(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+fn job_call_for_hold_task(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
             // A hold's reason is limited to one short line. The job's record keeps the full reason.
@@ -110,7 +109,7 @@ async fn job_call_for_advice(
     context: &RequestContext,
     device: &str,
     rule: &str,
-) -> Result<Value, ApiRefusal> {
+) -> Result<Value, ApiHttpError> {
     let table = run_unrecorded_read_job(
         context,
         "device_status",

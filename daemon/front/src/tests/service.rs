@@ -2,8 +2,8 @@
 //! user, and a few methods that expose the behaviour of `Front`.
 
 use crate::service_trait::{
-    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, MasterHostAndName,
-    MasterLocation, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
+    MasterHostAndName, MasterLocation, RequestCredentials, RpcCallContext, RpcMethodPlacement,
     SubscriberEventStream, WebSocketLoginValidity,
 };
 use futures_util::future::BoxFuture;
@@ -81,7 +81,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         11
     }
 
-    fn routing(&self) -> MasterLocation {
+    fn master_location(&self) -> MasterLocation {
         self.0.routing.lock().unwrap().clone()
     }
 
@@ -100,7 +100,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         ]
     }
 
-    fn method_class(&self, method: &str) -> RpcMethodPlacement {
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
         match method {
             "job_list" => RpcMethodPlacement::Here,
             other if self.method_names().contains(&other) => RpcMethodPlacement::Master,
@@ -120,14 +120,14 @@ impl DaemonApiService for ServiceDoubleHandle {
         json!({"openrpc": "1.3.2"})
     }
 
-    fn is_job(&self, name: &str) -> bool {
+    fn job_name_exists(&self, name: &str) -> bool {
         name == "node_list"
     }
 
     fn login(
         &self,
         credentials: RequestCredentials,
-        _source: RequestSource,
+        _source: LoginSourceAddress,
     ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         self.0.logins.fetch_add(1, Ordering::Relaxed);
         let verified = match credentials {
@@ -226,14 +226,14 @@ impl DaemonApiService for ServiceDoubleHandle {
     }
 
     fn master(&self) -> Option<MasterHostAndName> {
-        match self.routing() {
+        match self.master_location() {
             MasterLocation::NoMaster => None,
             _ => Some(MasterHostAndName { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
-        let here = self.routing() == MasterLocation::Here;
+        let here = self.master_location() == MasterLocation::Here;
         async move { here }.boxed()
     }
 
@@ -242,7 +242,7 @@ impl DaemonApiService for ServiceDoubleHandle {
     }
 
     fn readiness(&self) -> (bool, Value) {
-        (self.routing() != MasterLocation::NoMaster, json!({"applied": 42}))
+        (self.master_location() != MasterLocation::NoMaster, json!({"applied": 42}))
     }
 
     fn applied_index(&self) -> u64 {

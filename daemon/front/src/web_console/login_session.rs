@@ -27,7 +27,7 @@ const KEY_HEADER: &str = "tiebeam-key";
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]
-struct LoginForm {
+struct ConsoleLoginForm {
     name: Option<String>,
     password: Option<String>,
     code: Option<String>,
@@ -92,13 +92,15 @@ pub async fn handle_session(
             return end_session(connection, parts, token, key).await;
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
-        (_, Some(LoginForm { name: Some(user), password, .. }), _) => {
+        (_, Some(ConsoleLoginForm { name: Some(user), password, .. }), _) => {
             WebConsoleLoginCredential::Login(RequestCredentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
         }
-        (_, Some(LoginForm { code: Some(code), .. }), _) => WebConsoleLoginCredential::Code(code),
+        (_, Some(ConsoleLoginForm { code: Some(code), .. }), _) => {
+            WebConsoleLoginCredential::Code(code)
+        }
         (_, Some(_), Some(token)) => {
             WebConsoleLoginCredential::Login(RequestCredentials::Session {
                 token,
@@ -107,7 +109,8 @@ pub async fn handle_session(
         }
         _ => return http_response::unauthorized(None),
     };
-    match service.open_console_session(proof, key, connection.peer.login_source()).await {
+    match service.open_console_session(proof, key, connection.peer.login_throttling_source()).await
+    {
         Ok((token, about)) => {
             with_session_cookie(http_response::json(StatusCode::OK, &about), service, &token)
         }

@@ -12,16 +12,16 @@ const READ_BYTES_MAX: u64 = 64 << 20;
 
 /// Two versions of a file are the same if these facts are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileFacts {
+pub struct FileHashAndPermissions {
     pub sha256: String,
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
 }
 
-impl FileFacts {
-    pub fn new(content: &[u8], uid: u32, gid: u32, mode: u32) -> FileFacts {
-        FileFacts {
+impl FileHashAndPermissions {
+    pub fn new(content: &[u8], uid: u32, gid: u32, mode: u32) -> FileHashAndPermissions {
+        FileHashAndPermissions {
             sha256: tiebeam_proto::canonical::hex(&Sha256::digest(content)),
             uid,
             gid,
@@ -32,7 +32,7 @@ impl FileFacts {
 
 pub(super) struct FileOnDisk {
     pub content: Vec<u8>,
-    pub facts: FileFacts,
+    pub facts: FileHashAndPermissions,
 }
 
 /// Returns `None` if there is no such file.
@@ -50,7 +50,8 @@ pub(super) fn read_file(path: &Path) -> io::Result<Option<FileOnDisk>> {
     }
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
-    let facts = FileFacts::new(&content, found.uid(), found.gid(), found.mode() & 0o7777);
+    let facts =
+        FileHashAndPermissions::new(&content, found.uid(), found.gid(), found.mode() & 0o7777);
     Ok(Some(FileOnDisk { content, facts }))
 }
 
@@ -60,7 +61,11 @@ pub(super) fn staged_path(path: &Path) -> PathBuf {
 }
 
 /// Writes the next version durably beside the file.
-pub(super) fn stage_file(path: &Path, content: &[u8], facts: &FileFacts) -> io::Result<()> {
+pub(super) fn stage_file(
+    path: &Path,
+    content: &[u8],
+    facts: &FileHashAndPermissions,
+) -> io::Result<()> {
     let staged = staged_path(path);
     remove_file(&staged)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(staged)?;
@@ -70,7 +75,7 @@ pub(super) fn stage_file(path: &Path, content: &[u8], facts: &FileFacts) -> io::
     file.sync_all()
 }
 
-pub(super) fn place_staged_file(path: &Path) -> io::Result<()> {
+pub(super) fn rename_staged_file(path: &Path) -> io::Result<()> {
     fs::rename(staged_path(path), path)?;
     path.parent().map_or(Ok(()), sync_folder_io)
 }

@@ -3,11 +3,13 @@
 //! The record changes before the files do. So after a crash at any point, each file is whole, is
 //! known as this node's own, and can be taken back.
 
-use super::RenderRequest;
-use super::file_on_disk::{self, FileOnDisk, place_staged_file, stage_file, staged_path};
-use super::node_record::{NodeRecord, OwnVersions, RecordFolder, UndoRecord};
+use super::TemplateStepRequest;
+use super::file_on_disk::{self, FileOnDisk, rename_staged_file, stage_file, staged_path};
+use super::install_record::{
+    LockedTemplateFolder, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
+};
 use super::render::{READABLE_BY_OTHERS, RenderedFile};
-use super::service_commands::ServiceCommand;
+use super::service_commands::TemplateHookCommand;
 use std::io;
 use std::path::Path;
 use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
@@ -16,23 +18,23 @@ use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 
 const DIFF_CHARS_MAX: usize = 12_000;
 
-pub(super) struct NodeRollout<'a> {
-    request: &'a RenderRequest,
-    folder: RecordFolder,
-    record: NodeRecord,
+pub(super) struct ManagedFileInstaller<'a> {
+    request: &'a TemplateStepRequest,
+    folder: LockedTemplateFolder,
+    record: TemplateInstallRecord,
     /// Whether the service may have read files that this installation wrote.
     has_reloaded: bool,
 }
 
-fn about(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
+fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
     move |error| format!("{}: {error}", path.display())
 }
 
-fn own_versions(files: &[RenderedFile]) -> OwnVersions {
+fn expected_versions(files: &[RenderedFile]) -> OwnVersions {
     files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
 }
 
-fn is_current(file: &RenderedFile, old: Option<&FileOnDisk>) -> bool {
+fn is_up_to_date(file: &RenderedFile, old: Option<&FileOnDisk>) -> bool {
     old.is_some_and(|old| old.facts == file.facts)
 }
 
@@ -51,27 +53,31 @@ fn describe_change(file: &RenderedFile, old: Option<&FileOnDisk>) -> String {
     diff.unified_diff().header(&path, &path).to_string()
 }
 
-fn run_command(name: &str, command: Option<&ServiceCommand>) -> Result<(), String> {
+fn run_service_command(name: &str, command: Option<&TemplateHookCommand>) -> Result<(), String> {
     command.map_or(Ok(()), |command| command.run(name, Path::new("")))
 }
 
-impl<'a> NodeRollout<'a> {
+impl<'a> ManagedFileInstaller<'a> {
     pub fn new(
-        request: &'a RenderRequest,
-        folder: RecordFolder,
-    ) -> Result<NodeRollout<'a>, String> {
-        let record = folder.read().map_err(about(&request.record_folder))?;
-        Ok(NodeRollout { request, folder, has_reloaded: record.is_reload_due, record })
+        request: &'a TemplateStepRequest,
+        folder: LockedTemplateFolder,
+    ) -> Result<ManagedFileInstaller<'a>, String> {
+        let record = folder.read().map_err(prefix_error_with_path(&request.record_folder))?;
+        Ok(ManagedFileInstaller { request, folder, has_reloaded: record.is_reload_due, record })
     }
 
     fn save_record(&self) -> Result<(), String> {
-        self.folder.write(&self.record).map_err(about(&self.request.record_folder))
+        self.folder.write(&self.record).map_err(prefix_error_with_path(&self.request.record_folder))
     }
 
     /// Says how somebody else's file stands in the way.
-    fn obstacle(&self, file: &RenderedFile, old: Option<&FileOnDisk>) -> Option<&'static str> {
+    fn overwrite_conflict(
+        &self,
+        file: &RenderedFile,
+        old: Option<&FileOnDisk>,
+    ) -> Option<&'static str> {
         match self.record.own.get(&file.path) {
-            _ if is_current(file, old) => None,
+            _ if is_up_to_date(file, old) => None,
             Some(own) if own.contains(&old.map(|old| old.facts.clone())) => None,
             Some(_) => Some("has been changed by somebody else"),
             None if old.is_none_or(|old| old.facts.sha256 == file.facts.sha256) => None,
@@ -81,8 +87,9 @@ impl<'a> NodeRollout<'a> {
 
     fn read_old_files(&self, files: &[RenderedFile]) -> Result<Vec<Option<FileOnDisk>>, String> {
         let read = |file: &RenderedFile| {
-            let old = file_on_disk::read_file(&file.path).map_err(about(&file.path))?;
-            match self.obstacle(file, old.as_ref()).filter(|_| !self.request.force) {
+            let old =
+                file_on_disk::read_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
+            match self.overwrite_conflict(file, old.as_ref()).filter(|_| !self.request.force) {
                 Some(why) => {
                     Err(format!("{} {why}; `force: true` overwrites it", file.path.display()))
                 }
@@ -92,12 +99,19 @@ impl<'a> NodeRollout<'a> {
         files.iter().map(read).collect()
     }
 
-    fn report(&self, files: &[RenderedFile], olds: &[Option<FileOnDisk>]) -> RolloutReport {
-        let mut changed =
-            files.iter().zip(olds).filter(|(file, old)| !is_current(file, old.as_ref())).peekable();
+    fn build_change_report(
+        &self,
+        files: &[RenderedFile],
+        olds: &[Option<FileOnDisk>],
+    ) -> RolloutReport {
+        let mut changed = files
+            .iter()
+            .zip(olds)
+            .filter(|(file, old)| !is_up_to_date(file, old.as_ref()))
+            .peekable();
         let mut report = RolloutReport::default();
         report.is_changed = changed.peek().is_some() || self.record.is_reload_due;
-        report.needs_install = report.is_changed || self.record.own != own_versions(files);
+        report.needs_install = report.is_changed || self.record.own != expected_versions(files);
         if self.request.step == RolloutStep::Diff {
             let diff: String =
                 changed.map(|(file, old)| describe_change(file, old.as_ref())).collect();
@@ -106,11 +120,11 @@ impl<'a> NodeRollout<'a> {
         report
     }
 
-    pub fn compare(&self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
-        Ok(self.report(files, &self.read_old_files(files)?))
+    pub fn compare_with_disk(&self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
+        Ok(self.build_change_report(files, &self.read_old_files(files)?))
     }
 
-    fn keep_overwritten_file(&self, path: &Path, old: &FileOnDisk) -> io::Result<()> {
+    fn back_up_overwritten_file(&self, path: &Path, old: &FileOnDisk) -> io::Result<()> {
         let folder = &self.request.replaced_folder;
         let name = format!("{}{}", self.request.job, path.to_string_lossy().replace('/', "-"));
         let name = &name[..name.floor_char_boundary(200)];
@@ -120,22 +134,28 @@ impl<'a> NodeRollout<'a> {
     }
 
     /// Notes how to go back. After an interrupted installation, that is to the files before it.
-    fn begin(&mut self, files: &[RenderedFile], olds: &[Option<FileOnDisk>]) -> Result<(), String> {
+    fn record_undo_state(
+        &mut self,
+        files: &[RenderedFile],
+        olds: &[Option<FileOnDisk>],
+    ) -> Result<(), String> {
         let job = self.request.job.clone();
         let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
         let mut undo = match unfinished {
-            Some(undo) => UndoRecord { job, ..undo },
-            None => UndoRecord { job, files: Default::default(), own: self.record.own.clone() },
+            Some(undo) => TemplateUndoRecord { job, ..undo },
+            None => {
+                TemplateUndoRecord { job, files: Default::default(), own: self.record.own.clone() }
+            }
         };
         for (file, old) in files.iter().zip(olds) {
             if let Some(old) = old {
-                if self.obstacle(file, Some(old)).is_some() {
-                    self.keep_overwritten_file(&file.path, old)
-                        .map_err(about(&self.request.replaced_folder))?;
+                if self.overwrite_conflict(file, Some(old)).is_some() {
+                    self.back_up_overwritten_file(&file.path, old)
+                        .map_err(prefix_error_with_path(&self.request.replaced_folder))?;
                 }
                 self.folder
                     .write_file(&old.facts.sha256, &old.content)
-                    .map_err(about(&self.request.record_folder))?;
+                    .map_err(prefix_error_with_path(&self.request.record_folder))?;
             }
             let old = old.as_ref().map(|old| old.facts.clone());
             let oldest = undo.files.entry(file.path.clone()).or_insert(old.clone()).clone();
@@ -150,7 +170,7 @@ impl<'a> NodeRollout<'a> {
         let request = self.request;
         for file in changed {
             stage_file(&file.path, file.content.as_bytes(), &file.facts)
-                .map_err(about(&file.path))?;
+                .map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.staged");
         }
         let early_check = request.check.as_ref().filter(|check| check.takes_staged_file());
@@ -158,47 +178,47 @@ impl<'a> NodeRollout<'a> {
             check.run("check", &staged_path(&file.path))?;
         }
         for file in changed {
-            place_staged_file(&file.path).map_err(about(&file.path))?;
+            rename_staged_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.renamed");
         }
-        run_command("check", request.check.as_ref().filter(|_| early_check.is_none()))?;
+        run_service_command("check", request.check.as_ref().filter(|_| early_check.is_none()))?;
         crash_point("render.checked");
         self.has_reloaded = true;
-        run_command("reload", request.reload.as_ref())?;
+        run_service_command("reload", request.reload.as_ref())?;
         crash_point("render.reloaded");
-        run_command("verify", request.verify.as_ref())?;
+        run_service_command("verify", request.verify.as_ref())?;
         request.peers.check()
     }
 
     pub fn install(&mut self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
         let olds = self.read_old_files(files)?;
-        let mut report = self.report(files, &olds);
+        let mut report = self.build_change_report(files, &olds);
         if report.is_changed {
-            self.begin(files, &olds)?;
+            self.record_undo_state(files, &olds)?;
             crash_point("render.recorded");
             let changed =
-                files.iter().zip(&olds).filter(|(file, old)| !is_current(file, old.as_ref()));
+                files.iter().zip(&olds).filter(|(file, old)| !is_up_to_date(file, old.as_ref()));
             let written = self.write_and_reload(&Vec::from_iter(changed.map(|(file, _)| file)));
             written.map_err(|why| match self.restore() {
                 Ok(()) => why,
                 Err(also) => format!("{why}, and the old files may not be in use: {also}"),
             })?;
         }
-        self.record.own = own_versions(files);
+        self.record.own = expected_versions(files);
         self.record.is_reload_due = false;
         self.save_record()?;
         crash_point("render.finished");
         // A killed process may have installed the files for this job, and left no report.
-        report.is_changed = self.is_undo_of_this_job();
+        report.is_changed = self.was_installed_by_job();
         Ok(report)
     }
 
-    fn is_undo_of_this_job(&self) -> bool {
+    fn was_installed_by_job(&self) -> bool {
         self.record.undo.as_ref().is_some_and(|undo| undo.job == self.request.job)
     }
 
-    pub fn restore_for_job(&mut self) -> Result<(), String> {
-        let Some(undo) = self.record.undo.as_ref().filter(|_| self.is_undo_of_this_job()) else {
+    pub fn undo_install_of_job(&mut self) -> Result<(), String> {
+        let Some(undo) = self.record.undo.as_ref().filter(|_| self.was_installed_by_job()) else {
             return Ok(());
         };
         for (path, old) in &undo.files {
@@ -218,24 +238,24 @@ impl<'a> NodeRollout<'a> {
                 self.record.own.get(path).is_some_and(|own| own.contains(&Some(file.facts.clone())))
             };
             if let Some(edited) = found.iter().flatten().find(|file| !is_own(file)) {
-                self.keep_overwritten_file(path, edited)
-                    .map_err(about(&self.request.replaced_folder))?;
+                self.back_up_overwritten_file(path, edited)
+                    .map_err(prefix_error_with_path(&self.request.replaced_folder))?;
             }
             let now = found.map(|found| found.map(|file| file.facts));
             let restored = match old {
                 _ if now.as_ref() == Some(old) => Ok(()),
                 None => file_on_disk::remove_file(path),
-                Some(facts) => (self.folder.old_content(facts))
+                Some(facts) => (self.folder.read_previous_content(facts))
                     .and_then(|content| stage_file(path, &content, facts))
-                    .and_then(|()| place_staged_file(path)),
+                    .and_then(|()| rename_staged_file(path)),
             };
             restored
                 .and_then(|()| file_on_disk::remove_file(&staged_path(path)))
-                .map_err(about(path))?;
+                .map_err(prefix_error_with_path(path))?;
             crash_point("render.restored");
         }
-        run_command("reload", self.request.reload.as_ref().filter(|_| self.has_reloaded))?;
-        self.record = NodeRecord { own: undo.own, is_reload_due: false, undo: None };
+        run_service_command("reload", self.request.reload.as_ref().filter(|_| self.has_reloaded))?;
+        self.record = TemplateInstallRecord { own: undo.own, is_reload_due: false, undo: None };
         self.save_record()
     }
 }

@@ -1,29 +1,29 @@
 //! `tiebeamd render`: one step of a template's rollout on this node.
 //!
-//! It is a command like any other, and so outlives the daemon. It reads a [`RenderRequest`] from
+//! It is a command like any other, and so outlives the daemon. It reads a [`TemplateStepRequest`] from
 //! standard input, and writes its report into a file. Its output is that of the site's commands.
 
 mod file_on_disk;
 mod install;
-pub mod node_record;
+pub mod install_record;
 mod render;
 mod service_commands;
 
+use install_record::LockedTemplateFolder;
 use nix::sys::resource::{Resource, setrlimit};
-use node_record::RecordFolder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
 
-pub use service_commands::{ReachablePeers, ServiceCommand};
+pub use service_commands::{PeerReachabilityCheck, TemplateHookCommand};
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct FileRequest {
+pub struct ManagedFileSpec {
     /// The daemon has checked it against `files.allow`.
     pub path: PathBuf,
     pub text: String,
@@ -34,32 +34,32 @@ pub struct FileRequest {
 
 /// It has secrets in clear.
 #[derive(Serialize, Deserialize)]
-pub struct RenderRequest {
+pub struct TemplateStepRequest {
     pub job: String,
     pub step: RolloutStep,
     pub force: bool,
-    pub files: Vec<FileRequest>,
+    pub files: Vec<ManagedFileSpec>,
     pub values: Value,
     /// The same values with other ones in place of the secrets.
     pub masked_values: Value,
-    pub check: Option<ServiceCommand>,
-    pub reload: Option<ServiceCommand>,
-    pub verify: Option<ServiceCommand>,
-    pub peers: ReachablePeers,
+    pub check: Option<TemplateHookCommand>,
+    pub reload: Option<TemplateHookCommand>,
+    pub verify: Option<TemplateHookCommand>,
+    pub peers: PeerReachabilityCheck,
     pub record_folder: PathBuf,
     /// The folder for copies of the files that `force` overwrites.
     pub replaced_folder: PathBuf,
     pub result_path: PathBuf,
 }
 
-fn run_step(request: &RenderRequest) -> Result<RolloutReport, String> {
-    let folder = RecordFolder::lock(&request.record_folder)
+fn run_step(request: &TemplateStepRequest) -> Result<RolloutReport, String> {
+    let folder = LockedTemplateFolder::lock(&request.record_folder)
         .map_err(|error| format!("the node's record: {error}"))?;
-    let mut rollout = install::NodeRollout::new(request, folder)?;
+    let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
     match request.step {
-        RolloutStep::Restore => rollout.restore_for_job().map(|()| RolloutReport::default()),
+        RolloutStep::Restore => rollout.undo_install_of_job().map(|()| RolloutReport::default()),
         RolloutStep::Install => rollout.install(&render::render_files(request)?),
-        _ => rollout.compare(&render::render_files(request)?),
+        _ => rollout.compare_with_disk(&render::render_files(request)?),
     }
 }
 
@@ -67,7 +67,7 @@ pub fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    let Ok(request) = serde_json::from_str::<RenderRequest>(&input) else {
+    let Ok(request) = serde_json::from_str::<TemplateStepRequest>(&input) else {
         eprintln!("tiebeamd: only the daemon starts `render`");
         return ExitCode::FAILURE;
     };

@@ -1,7 +1,7 @@
 //! Renders the texts of a template. An error names its line and kind, and never a value.
 
-use super::file_on_disk::FileFacts;
-use super::{FileRequest, RenderRequest};
+use super::file_on_disk::FileHashAndPermissions;
+use super::{ManagedFileSpec, TemplateStepRequest};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
@@ -17,7 +17,7 @@ pub(super) const READABLE_BY_OTHERS: u32 = 0o004;
 pub(super) struct RenderedFile {
     pub path: PathBuf,
     pub content: String,
-    pub facts: FileFacts,
+    pub facts: FileHashAndPermissions,
 }
 
 fn render_text(text: &str, values: &Value) -> Result<String, String> {
@@ -36,7 +36,10 @@ fn render_text(text: &str, values: &Value) -> Result<String, String> {
     }
 }
 
-fn render_file(request: &RenderRequest, file: &FileRequest) -> Result<RenderedFile, String> {
+fn render_file(
+    request: &TemplateStepRequest,
+    file: &ManagedFileSpec,
+) -> Result<RenderedFile, String> {
     let content = render_text(&file.text, &request.values)?;
     let has_secret = request.masked_values != request.values
         && render_text(&file.text, &request.masked_values).ok().as_ref() != Some(&content);
@@ -44,24 +47,24 @@ fn render_file(request: &RenderRequest, file: &FileRequest) -> Result<RenderedFi
     if has_secret && mode & READABLE_BY_OTHERS != 0 {
         return Err("it has a secret, so its `mode` must not let others read it".to_owned());
     }
-    let facts = FileFacts::new(content.as_bytes(), file.uid, file.gid, mode);
+    let facts = FileHashAndPermissions::new(content.as_bytes(), file.uid, file.gid, mode);
     Ok(RenderedFile { path: file.path.clone(), content, facts })
 }
 
 /// The memory that this process has reserved so far, most of it for its allocator.
-fn data_bytes() -> Option<u64> {
+fn data_segment_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmData:"))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kib| kib << 10)
 }
 
 /// The limit of memory ends with the rendering, because the site's commands would inherit it.
-pub(super) fn render_files(request: &RenderRequest) -> Result<Vec<RenderedFile>, String> {
+pub(super) fn render_files(request: &TemplateStepRequest) -> Result<Vec<RenderedFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
-    if let Some(((soft, hard), used)) = limits.zip(data_bytes()) {
+    if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {
         let _ = setrlimit(Resource::RLIMIT_DATA, soft.min(used + MEMORY_BYTES_MAX), hard);
     }
-    let render = |file: &FileRequest| {
+    let render = |file: &ManagedFileSpec| {
         render_file(request, file).map_err(|why| format!("{}: {why}", file.path.display()))
     };
     let rendered = request.files.iter().map(render).collect();

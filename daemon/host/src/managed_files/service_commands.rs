@@ -18,7 +18,7 @@ const STAGED: &str = "{staged}";
 
 /// A command that the node's settings allow.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct ServiceCommand {
+pub struct TemplateHookCommand {
     pub program: PathBuf,
     pub argv: Vec<String>,
     /// The uid and gid to switch to.
@@ -27,7 +27,7 @@ pub struct ServiceCommand {
     pub search: String,
 }
 
-impl ServiceCommand {
+impl TemplateHookCommand {
     pub(super) fn takes_staged_file(&self) -> bool {
         self.argv.iter().any(|word| word.contains(STAGED))
     }
@@ -67,7 +67,7 @@ impl ServiceCommand {
 
 /// The other voters. With `needed` of them, this node is part of a majority or reaches one.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct ReachablePeers {
+pub struct PeerReachabilityCheck {
     pub addresses: Vec<String>,
     pub needed: usize,
 }
@@ -77,7 +77,7 @@ fn accepts_connection(address: &str) -> bool {
     found.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok())
 }
 
-impl ReachablePeers {
+impl PeerReachabilityCheck {
     /// Opens new connections, because a firewall usually lets the established ones pass.
     pub(super) fn check(&self) -> Result<(), String> {
         let deadline = Instant::now() + REACH_TIMEOUT;

@@ -69,7 +69,8 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
 fn unconfirmed_changes(run: &Run) -> Vec<Value> {
     let state = run.state();
     let changes = state.unconfirmed.values();
-    let visible = changes.filter(|one| run.caller_as_viewer().can_see_job(&one.user, &one.job));
+    let visible =
+        changes.filter(|one| run.caller_job_visibility().can_see_job(&one.user, &one.job));
     let row = |change: &UnconfirmedChange| {
         json!({
             "job": change.job,
@@ -77,7 +78,7 @@ fn unconfirmed_changes(run: &Run) -> Vec<Value> {
             "user": change.user,
             "paths": Vec::from_iter(change.paths.iter().map(|changed| &changed.path)),
             "confirm_by": change.confirm_by,
-            "remaining_s": change.remaining_us(run.clock().expiry_clock()).div_ceil(1_000_000),
+            "remaining_s": change.remaining_us(run.clock().now_for_expiry_checks()).div_ceil(1_000_000),
         })
     };
     visible.map(row).collect()

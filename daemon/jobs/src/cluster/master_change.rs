@@ -25,7 +25,9 @@ pub(crate) static JOB: Job = Job {
         )],
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nids"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nids")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(master_change(run)),

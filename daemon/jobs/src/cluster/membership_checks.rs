@@ -76,14 +76,14 @@ pub(crate) fn count_configured_voters(entries: &BTreeMap<u32, Value>) -> usize {
 }
 
 /// Declines to remove or demote a voter if the remaining voters would have no online majority.
-pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), JobError> {
+pub(crate) async fn check_quorum_without_node(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.state();
     let remaining: Vec<u32> = state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
     check_online_majority(run, &remaining).await
 }
 
 /// Declines unless a majority of the other voters has every file of the buckets.
-pub(crate) async fn check_files_without(run: &Run, node: u32) -> Result<(), JobError> {
+pub(crate) async fn check_bucket_copies_remain(run: &Run, node: u32) -> Result<(), JobError> {
     if run.state().files.is_empty() {
         return Ok(());
     }
@@ -131,7 +131,7 @@ pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Resul
 
 /// Waits briefly until at least one of these nodes is not offline. A newly elected master reports
 /// nodes as offline until it hears from them.
-pub(crate) async fn wait_for_any_contact(run: &Run, nodes: &[u32]) {
+pub(crate) async fn wait_until_any_online(run: &Run, nodes: &[u32]) {
     let is_silent =
         || nodes.iter().all(|node| run.cluster().node_state(*node) == MemberLiveness::Offline);
     for _ in 0..POLLS_MAX {

@@ -93,7 +93,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
              the new machine, which starts this job by itself",
         ));
     };
-    let token = find_valid_join_token(&state, token_id, key_hash, run.principal().now)?;
+    let token = find_valid_join_token(&state, token_id, key_hash, run.caller_and_time().now)?;
     let entries = membership_checks::read_and_track_node_entries(&run);
     let node = choose_node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
@@ -134,7 +134,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     let key_hash = key_hash.to_owned();
     run.add_state_write(PlannedStateWrite::JoinTokenUsed { id, key_hash: key_hash.clone() });
     let raft_id = state.next_raft_id(node);
-    run.change_member(MemberChange::Add { node, raft_id, key_hash });
+    run.plan_membership_change(MemberChange::Add { node, raft_id, key_hash });
     Ok(json!({"nid": node, "role": role}))
 }
 

@@ -20,7 +20,9 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nid"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_demote(run)),
@@ -45,11 +47,11 @@ async fn node_demote(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(format!("there are {learners} learners, as many as can be")));
     }
     membership_checks::check_not_last_voter(&run, node)?;
-    membership_checks::check_quorum_without(&run, node).await?;
+    membership_checks::check_quorum_without_node(&run, node).await?;
     membership_checks::step_down_if_master(&run, node).await?;
     let voters = state.voters().count() - 1;
     membership_checks::warn_if_even_voters(&run, voters);
     run.set_config(&State::node_path(node).child("role"), json!("learner"))?;
-    run.change_member(MemberChange::Demote { node, raft_id: member_role.raft_id });
+    run.plan_membership_change(MemberChange::Demote { node, raft_id: member_role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
 }

@@ -29,7 +29,9 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
         locks: membership_checks::membership_lock,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nid"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),
@@ -50,14 +52,14 @@ async fn node_promote(run: Run) -> Result<Value, JobError> {
     wait_until_caught_up(&run, node).await?;
     membership_checks::warn_if_even_voters(&run, voters + 1);
     run.set_config(&State::node_path(node).child("role"), json!("voter"))?;
-    run.change_member(MemberChange::Promote { node, raft_id: role.raft_id });
+    run.plan_membership_change(MemberChange::Promote { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters + 1}))
 }
 
 /// Waits until the node has caught up. A lagging voter would delay commits, because it counts for
 /// the majority but cannot acknowledge new entries yet.
 async fn wait_until_caught_up(run: &Run, node: u32) -> Result<(), JobError> {
-    membership_checks::wait_for_any_contact(run, &[node]).await;
+    membership_checks::wait_until_any_online(run, &[node]).await;
     for _ in 0..POLLS_MAX {
         match run.cluster().node_state(node) {
             MemberLiveness::Online if run.cluster().is_caught_up(node) => return Ok(()),

@@ -5,7 +5,7 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
-use crate::database_switchover::DatabasesOnNode;
+use crate::database_switchover::NodeDatabaseEvacuation;
 use crate::environment_traits::ChildJobRequest;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
 use crate::node_selector;
@@ -58,7 +58,9 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(900),
         locks,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nid"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_remove(run)),
@@ -83,19 +85,21 @@ async fn node_remove(run: Run) -> Result<Value, JobError> {
 async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
     let node = membership_checks::resolve_single_node(run)?;
     let role = membership_checks::find_member(run, node)?;
-    check_no_instances(run, node)?;
+    check_no_database_instances(run, node)?;
     let mut voters = run.state().voters().count();
     if role.voter {
         voters -= 1;
         membership_checks::check_not_last_voter(run, node)?;
         if !run.bool_param("force", false) {
-            membership_checks::check_quorum_without(run, node).await?;
+            membership_checks::check_quorum_without_node(run, node).await?;
         }
     }
     if !run.bool_param("force", false) {
-        membership_checks::check_files_without(run, node).await?;
+        membership_checks::check_bucket_copies_remain(run, node).await?;
     }
-    DatabasesOnNode { run, node, stops_instances: true, remedy: None }.switch_over(&[]).await?;
+    NodeDatabaseEvacuation { run, node, stops_instances: true, remedy: None }
+        .move_primaries_away(&[])
+        .await?;
     if role.voter {
         membership_checks::step_down_if_master(run, node).await?;
         membership_checks::warn_if_even_voters(run, voters);
@@ -107,12 +111,12 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         ));
     }
     run.remove_config(&State::node_path(node))?;
-    run.change_member(MemberChange::Remove { node, raft_id: role.raft_id });
+    run.plan_membership_change(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
 }
 
 /// Declines the removal of a node that runs an instance of a database, unless it is forced.
-fn check_no_instances(run: &Run, node: u32) -> Result<(), JobError> {
+fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let mut databases = tiebeam_databases::database_config::databases(&state).into_values();
     match databases.find(|database| database.instance_nodes().contains(&node)) {
@@ -142,7 +146,7 @@ async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
 async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
         let nodes = removal_order(run, node_selector::nodes_from_param(run, "nid")?);
-        nodes.iter().try_for_each(|node| check_no_instances(run, *node))?;
+        nodes.iter().try_for_each(|node| check_no_database_instances(run, *node))?;
         check_quorum_after_removals(run, &nodes, force).await.and(Ok(nodes))
     };
     run.memoize_across_reruns(ORDER_KEY, order).await

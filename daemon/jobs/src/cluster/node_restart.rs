@@ -4,8 +4,8 @@
 //! the new instance.
 
 use super::membership_checks;
-use crate::database_switchover::DatabasesOnNode;
-use crate::environment_traits::DaemonInstance;
+use crate::database_switchover::NodeDatabaseEvacuation;
+use crate::environment_traits::DaemonProcessInfo;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
@@ -51,7 +51,9 @@ pub(crate) static JOB: Job = Job {
         locks: membership_checks::membership_lock,
         precheck: |params| check_param_range(params, "timeout_s", 1..=3600),
         since_level: feature_level::FEEDS,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_restart(run)),
@@ -92,13 +94,13 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
         match run.cluster().query_or_restart_daemon(node, String::new()).await {
             None => return declined("does not answer"),
-            Some(DaemonInstance { is_supervised: false, .. }) => {
+            Some(DaemonProcessInfo { is_supervised: false, .. }) => {
                 return declined("is not run by systemd; nothing would start it");
             }
             Some(instance) => runs.push((node, instance.run)),
         }
-        if let Some(databases) = databases_to_move(run, node) {
-            databases.check().await?;
+        if let Some(databases) = databases_to_switch_over(run, node) {
+            databases.check_all_stay_writable().await?;
         }
     }
     Ok(runs)
@@ -106,9 +108,9 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 
 /// PostgreSQL outlives the daemon. But until the daemon is back, load balancers cannot find its
 /// primary, and a lost standby would block its commits.
-fn databases_to_move(run: &Run, node: u32) -> Option<DatabasesOnNode<'_>> {
+fn databases_to_switch_over(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
-    let databases = DatabasesOnNode { run, node, stops_instances: false, remedy };
+    let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };
     run.bool_param("switchover", true).then_some(databases)
 }
 
@@ -123,7 +125,7 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
             **other != node
                 && world.cluster().node_state(**other) == MemberLiveness::Online
                 && world.cluster().is_caught_up(**other)
-                && world.cluster().seen_since(**other, since_us)
+                && world.cluster().heard_from_node_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(is_available).count() > voters.len() / 2 {
             return Ok(());
@@ -141,8 +143,8 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
             // The time for a switchover does not count against `timeout_s`.
-            if let Some(databases) = databases_to_move(run, node) {
-                databases.switch_over(next).await?;
+            if let Some(databases) = databases_to_switch_over(run, node) {
+                databases.move_primaries_away(next).await?;
             }
             Ok(world.clock().cluster_time_us())
         })

@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
-    membership_checks::wait_for_any_contact(&run, &node_selector::nodes_from_param(&run, "nids")?)
+    membership_checks::wait_until_any_online(&run, &node_selector::nodes_from_param(&run, "nids")?)
         .await;
     wait_for_nodes(&run, "offline", |run, node| {
         run.cluster().node_state(node) == MemberLiveness::Offline

@@ -74,7 +74,7 @@ pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Con
 }
 
 /// The configuration as plain values for a rollback, with digests in the place of secrets.
-pub(crate) fn plain_config_at_revision(
+pub(crate) fn redacted_config_at_revision(
     run: &Run,
     revision: Option<u64>,
 ) -> Result<ConfigTree, JobError> {

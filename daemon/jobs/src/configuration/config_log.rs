@@ -52,7 +52,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| covering_permits("config_log", state, caller, params)),
         ..JobDeclaration::READ
     },
-    run: |run| run.run_blocking_with_history(config_log),
+    run: |run| run.run_history_scan(config_log),
 };
 
 #[derive(Clone, Copy)]
@@ -106,7 +106,8 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();
-        let visible = |record| if is_holder { part_within(record, &path) } else { Some(record) };
+        let visible =
+            |record| if is_holder { restrict_record_to_path(record, &path) } else { Some(record) };
         if let Some(record) = record.and_then(visible) {
             let revision = record.result.result_revision.unwrap_or(0);
             if since.includes(revision, record.stages.finished) {
@@ -127,7 +128,7 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
 }
 
 /// The part of a revision that a permit's holder sees. A reason may tell of the other paths.
-fn part_within(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
+fn restrict_record_to_path(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
     let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
     if *changes != *record.change {
         record.reason = None;

@@ -2,7 +2,7 @@
 
 use crate::app_section_writes::{
     apply_patch, check_app_path, check_expected_revision, params_to_redact, path_write_lock,
-    refuse_reserved_key,
+    refuse_sealed_secret_key,
 };
 use crate::error::invalid_param;
 use crate::path_permits::covering_permits;
@@ -68,7 +68,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 async fn config_merge(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let patch = run.param("value").cloned().unwrap_or(Value::Null);
-    refuse_reserved_key(&patch)?;
+    refuse_sealed_secret_key(&patch)?;
     check_expected_revision(&run, &path)?;
     let keep = run.str_param("nulls") == Some("keep");
     apply_patch(&run, &path, &patch, keep)?;

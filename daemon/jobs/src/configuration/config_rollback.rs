@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
 /// every running service restart, and meanwhile block all other changes.
 fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
-        "" => config_sections::restorable_sections()
+        "" => config_sections::sections_allowing_rollback()
             .map(|(section, _)| JobPathLock::write(section))
             .collect(),
         path => vec![JobPathLock::write(path)],
@@ -93,9 +93,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let wanted = run.path_param("path");
     let revision = run.int_param("revision").and_then(|n| u64::try_from(n).ok());
-    let old = super::config_get::plain_config_at_revision(&run, revision)?;
+    let old = super::config_get::redacted_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
-    for (section, jobs) in config_sections::restorable_sections() {
+    for (section, jobs) in config_sections::sections_allowing_rollback() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };
         if !wanted.covers(&at) {

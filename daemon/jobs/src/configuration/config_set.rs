@@ -2,7 +2,7 @@
 
 use crate::app_section_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_write_lock,
-    refuse_reserved_key, write_value_sealing_secrets,
+    refuse_sealed_secret_key, write_value_sealing_secrets,
 };
 use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
 async fn config_set(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let value = run.param("value").cloned().unwrap_or(Value::Null);
-    refuse_reserved_key(&value)?;
+    refuse_sealed_secret_key(&value)?;
     check_expected_revision(&run, &path)?;
     write_value_sealing_secrets(&run, &path, value)?;
     Ok(json!(run.config_changes()))

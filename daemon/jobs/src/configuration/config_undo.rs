@@ -1,6 +1,6 @@
 //! `config_undo`: reverts one revision, and keeps the later ones.
 
-use super::config_get::plain_config_at_revision;
+use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::error::check_param_range;
@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         )],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
-            config_sections::restorable_sections()
+            config_sections::sections_allowing_rollback()
                 .map(|(section, _)| JobPathLock::write(section))
                 .collect()
         },
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let revision =
         run.int_param("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
-    let after = plain_config_at_revision(&run, Some(revision))?;
+    let after = redacted_config_at_revision(&run, Some(revision))?;
     let Some(record) = run.history().record_of_revision(revision)? else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
@@ -63,7 +63,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let mut left_out = Vec::new();
     for at in paths {
         let Some((_, jobs)) =
-            config_sections::restorable_sections().find(|(name, _)| *name == at.section())
+            config_sections::sections_allowing_rollback().find(|(name, _)| *name == at.section())
         else {
             left_out.push(format!("{at}: is not taken back"));
             continue;
@@ -103,7 +103,8 @@ fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
     };
     let wanted: BTreeSet<ConfigPath> = changed.map(revert_unit).collect();
     let order = |at: &ConfigPath| {
-        config_sections::restorable_sections().position(|(section, _)| section == at.section())
+        config_sections::sections_allowing_rollback()
+            .position(|(section, _)| section == at.section())
     };
     let inner = |at: &ConfigPath| wanted.iter().any(|other| other != at && other.covers(at));
     let mut paths: Vec<ConfigPath> = wanted.iter().filter(|at| !inner(at)).cloned().collect();

@@ -47,7 +47,9 @@ async fn config_wait(run: Run) -> Result<Value, JobError> {
     let revision = number("revision").unwrap_or(1);
     let timeout_s = number("timeout_s").unwrap_or(30);
     let nodes = node_selector::nodes_from_param(&run, "nodes")?;
-    let waits = nodes.iter().map(|node| run.cluster().wait_published(*node, revision, timeout_s));
+    let waits = nodes
+        .iter()
+        .map(|node| run.cluster().wait_for_config_published(*node, revision, timeout_s));
     let ends = join_all(waits).await;
     let nodes_where = |end: bool| -> Vec<u32> {
         nodes.iter().zip(&ends).filter(|(_, e)| **e == end).map(|(node, _)| *node).collect()

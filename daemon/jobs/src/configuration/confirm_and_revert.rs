@@ -7,7 +7,8 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::unconfirmed_changes::{
-    PreviousValue, UnconfirmedChange, UnconfirmedPath, not_pending_message,
+    ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedConfigPath,
+    no_unconfirmed_change_message,
 };
 use tiebeam_core::{ConfigPath, feature_level};
 
@@ -29,7 +30,7 @@ pub(crate) static CONFIRM: Job = Job {
             change is already confirmed or reverted.",
         ..DECLARATION
     },
-    run: |run| Box::pin(async move { resolve_change(&run).map(|_| Value::Null) }),
+    run: |run| Box::pin(async move { end_confirmation_countdown(&run).map(|_| Value::Null) }),
 };
 
 pub(crate) static REVERT: Job = Job {
@@ -54,28 +55,29 @@ fn job_id(params: &Params) -> &str {
 }
 
 /// Ends the countdown. Apply takes only the first of two jobs that do this for one change.
-fn resolve_change(run: &Run) -> Result<UnconfirmedChange, JobError> {
+fn end_confirmation_countdown(run: &Run) -> Result<UnconfirmedChange, JobError> {
     let state = run.state();
     let id = job_id(run.params());
     let is_allowed = |change: &&UnconfirmedChange| {
-        state.can_cancel_any_job(run.caller()) || run.caller_as_viewer().owns_job(&change.user, id)
+        state.can_cancel_any_job(run.caller())
+            || run.caller_job_visibility().owns_job(&change.user, id)
     };
     let change = state.unconfirmed_change(id).filter(is_allowed);
-    let change = change.ok_or_else(|| JobError::Failed(not_pending_message(id)))?;
+    let change = change.ok_or_else(|| JobError::Failed(no_unconfirmed_change_message(id)))?;
     run.add_state_write(PlannedStateWrite::ResolveUnconfirmed { job: id.to_owned() });
     Ok(change.clone())
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {
-    for changed in resolve_change(&run)?.paths {
+    for changed in end_confirmation_countdown(&run)?.paths {
         let at = ConfigPath::from_unchecked(&changed.path);
-        if !is_as_written(&run, &at, &changed) {
+        if !is_unmodified_since_change(&run, &at, &changed) {
             run.warn(format!("{at} has changed since, and is left as it is"));
             continue;
         }
         match changed.old {
-            PreviousValue::Absent => run.remove_config(&at)?,
-            PreviousValue::Sealed(value) => run.set_config(&at, value)?,
+            ConfigValueBeforeChange::Absent => run.remove_config(&at)?,
+            ConfigValueBeforeChange::Sealed(value) => run.set_config(&at, value)?,
         }
     }
     Ok(json!(run.config_changes()))
@@ -83,7 +85,7 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
 
 /// Whether the path is as the change left it. A removed path whose parent is gone is not, because
 /// restoring it would create a fragment of that parent.
-fn is_as_written(run: &Run, at: &ConfigPath, changed: &UnconfirmedPath) -> bool {
+fn is_unmodified_since_change(run: &Run, at: &ConfigPath, changed: &UnconfirmedConfigPath) -> bool {
     run.last_change_revision(at);
     let config = &run.state().config;
     let ancestors = at.segments().take(at.depth().saturating_sub(1));

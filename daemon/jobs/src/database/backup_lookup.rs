@@ -1,6 +1,6 @@
 //! Finds backups on the remote volumes, and names them as ConfD does.
 
-use crate::backup_stores::{can_hold_backups, list_store, remote_volumes};
+use crate::backup_stores::{can_hold_backups, list_stored_backups, remote_volumes};
 use crate::data_volumes::is_online;
 use crate::{JobError, Run};
 use futures_util::future::join_all;
@@ -10,7 +10,7 @@ use tiebeam_databases::database_config::ResolvedDatabase;
 use tiebeam_proto::time::Time;
 
 /// The backups on one remote volume.
-pub(super) struct VolumeListing {
+pub(super) struct RemoteVolumeBackups {
     pub name: String,
     pub id: u32,
     pub listing: BackupListing,
@@ -22,13 +22,13 @@ pub(super) fn format_time(seconds: i64) -> String {
 }
 
 /// The minute at which a backup began, such as `202611210200`.
-pub(super) fn start_digits(backup: &StoredBackup) -> String {
+pub(super) fn compact_start_time(backup: &StoredBackup) -> String {
     format_time(backup.started_s).chars().filter(char::is_ascii_digit).take(12).collect()
 }
 
 pub(super) fn backup_path(backup: &StoredBackup) -> String {
     let StoredBackup { database, bid, level, .. } = backup;
-    format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", start_digits(backup))
+    format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", compact_start_time(backup))
 }
 
 pub(super) fn backup_id(volume_id: u32, backup: &StoredBackup) -> String {
@@ -36,37 +36,41 @@ pub(super) fn backup_id(volume_id: u32, backup: &StoredBackup) -> String {
 }
 
 /// An online node of the database.
-pub(super) fn online_node(run: &Run, database: &ResolvedDatabase) -> Result<u32, JobError> {
-    let node = database.config.listed_nodes().into_iter().find(|node| is_online(run, *node));
+pub(super) fn find_online_database_node(
+    run: &Run,
+    database: &ResolvedDatabase,
+) -> Result<u32, JobError> {
+    let node =
+        database.config.all_configured_nodes().into_iter().find(|node| is_online(run, *node));
     node.ok_or_else(|| JobError::Declined(format!("no node of {} is online", database.name)))
 }
 
 /// Lists one volume, and fails if its store cannot be read.
-pub(super) async fn list_volume(
+pub(super) async fn list_backups_on_volume(
     run: &Run,
     node: u32,
     (name, id): (String, u32),
     with_wal_of: Option<&str>,
-) -> Result<VolumeListing, JobError> {
-    let listing = list_store(run, node, &name, with_wal_of).await?.map_err(|why| {
+) -> Result<RemoteVolumeBackups, JobError> {
+    let listing = list_stored_backups(run, node, &name, with_wal_of).await?.map_err(|why| {
         JobError::Failed(format!("{} cannot read {name}: {why}", run.state().node_name(node)))
     })?;
     listing.errors.iter().for_each(|error| run.warn(format!("{name}: {error}")));
-    Ok(VolumeListing { name, id, listing })
+    Ok(RemoteVolumeBackups { name, id, listing })
 }
 
 /// Lists all volumes. One that cannot be read is a warning, unless it is `needed` or the only one.
-pub(super) async fn list_all_volumes(
+pub(super) async fn list_backups_per_volume(
     run: &Run,
     node: u32,
     needed: Option<&str>,
     with_wal_of: Option<&str>,
-) -> Result<Vec<VolumeListing>, JobError> {
+) -> Result<Vec<RemoteVolumeBackups>, JobError> {
     let mut volumes = remote_volumes(&run.state());
     volumes.retain(|_, volume| can_hold_backups(volume));
-    let lists = volumes
-        .iter()
-        .map(|(name, volume)| list_volume(run, node, (name.clone(), volume.id), with_wal_of));
+    let lists = volumes.iter().map(|(name, volume)| {
+        list_backups_on_volume(run, node, (name.clone(), volume.id), with_wal_of)
+    });
     let mut listings = Vec::new();
     for (name, result) in volumes.keys().zip(join_all(lists).await) {
         match result {
@@ -80,8 +84,8 @@ pub(super) async fn list_all_volumes(
 }
 
 pub(super) fn all_backups(
-    volumes: &[VolumeListing],
-) -> impl Iterator<Item = (&VolumeListing, &StoredBackup)> {
+    volumes: &[RemoteVolumeBackups],
+) -> impl Iterator<Item = (&RemoteVolumeBackups, &StoredBackup)> {
     volumes.iter().flat_map(|own| own.listing.backups.iter().map(move |backup| (own, backup)))
 }
 
@@ -100,9 +104,9 @@ pub(super) fn parse_command_output<T: DeserializeOwned>(
 
 /// The backup with this id. Its volume's number may differ, as it does in another cluster.
 pub(super) fn find_backup<'a>(
-    volumes: &'a [VolumeListing],
+    volumes: &'a [RemoteVolumeBackups],
     id: &str,
-) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
+) -> Result<(&'a RemoteVolumeBackups, &'a StoredBackup), JobError> {
     let words = Vec::from_iter(id.split_whitespace());
     let named =
         all_backups(volumes).filter(|(_, backup)| words.contains(&backup_path(backup).as_str()));

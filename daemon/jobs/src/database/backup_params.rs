@@ -48,7 +48,10 @@ pub(super) fn backups_lock(database: &str) -> JobPathLock {
 }
 
 /// The name and the id of the remote volume that the job names.
-pub(super) fn backup_volume(state: &State, params: &Params) -> Result<(String, u32), RpcError> {
+pub(super) fn resolve_backup_volume(
+    state: &State,
+    params: &Params,
+) -> Result<(String, u32), RpcError> {
     let (name, volume) = find_remote_volume(state, params, [VOLUME_NAME.name, VOLUME_ID.name])?;
     if !can_hold_backups(&volume) {
         let error = RpcError::invalid(VOLUME_NAME.name, format!("{name} has no TLS"));
@@ -73,7 +76,11 @@ fn parse_duration_s(text: &str) -> Option<i64> {
 }
 
 /// The time at which a backup expires by the parameter `field`, or `None` for never.
-pub(super) fn expiry_s(params: &Params, field: &str, now: Time) -> Result<Option<i64>, RpcError> {
+pub(super) fn parse_expiry_s(
+    params: &Params,
+    field: &str,
+    now: Time,
+) -> Result<Option<i64>, RpcError> {
     let text = params.get(field).and_then(Value::as_str).unwrap_or_default().trim();
     if text.is_empty() {
         return Ok(None);
@@ -98,8 +105,8 @@ pub(super) fn expiry_s(params: &Params, field: &str, now: Time) -> Result<Option
 
 pub(super) fn check_level_and_expiry(params: &Params) -> Result<(), RpcError> {
     check_param_range(params, LEVEL.name, 0..=9)?;
-    expiry_s(params, "expire", Time(0))?;
-    expiry_s(params, "expire_time", Time(0)).map(drop)
+    parse_expiry_s(params, "expire", Time(0))?;
+    parse_expiry_s(params, "expire_time", Time(0)).map(drop)
 }
 
 #[cfg(test)]
@@ -110,7 +117,7 @@ mod tests {
     fn an_expiry_is_a_duration_or_a_time() {
         let parse = |text: &str| {
             let params = Params::from_iter([("expire".to_owned(), text.into())]);
-            expiry_s(&params, "expire", Time(100_000_000)).map_err(|error| error.field)
+            parse_expiry_s(&params, "expire", Time(100_000_000)).map_err(|error| error.field)
         };
         assert_eq!(parse(" "), Ok(None));
         for (text, expiry_s) in [

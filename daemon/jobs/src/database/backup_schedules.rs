@@ -1,7 +1,7 @@
 //! ConfD's jobs for backup schedules. Each is an ordinary schedule of `db_backup_start`, with the
 //! name `db:DATABASE:NAME`, which `schedule_add` cannot give.
 
-use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, backup_volume};
+use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_backup_start;
 use crate::schedules::cron_pattern::{self, UTC, ZONE};
@@ -73,7 +73,9 @@ pub(crate) static CHANGE: Job = Job {
         examples: &[r#"{"db_name": "shop", "backup_name": "full", "hour": 3}"#],
         ..MODIFY
     },
-    run: |run| Box::pin(async move { write_backup_schedule(&run, Some(named_schedule(&run)?)) }),
+    run: |run| {
+        Box::pin(async move { write_backup_schedule(&run, Some(find_requested_schedule(&run)?)) })
+    },
 };
 
 pub(crate) static REMOVE: Job = Job {
@@ -110,7 +112,7 @@ pub(super) fn backup_schedules(state: &State, database: &str) -> BTreeMap<String
 
 /// A schedule with the parameters of `db_backup_add_schedule`.
 pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
-    let mut fields = schedule.shown_params();
+    let mut fields = schedule.params_without_secrets();
     fields.remove(DB_NAME.name);
     let cron = CRON_FIELDS.iter().zip(schedule.cron.split(' '));
     fields.extend(cron.map(|(field, value)| (field.name.to_owned(), json!(value))));
@@ -120,7 +122,7 @@ pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
 }
 
 /// Replaces the fields of `cron` that the parameters give. ConfD takes whole names of weekdays.
-fn cron_with_params(cron: &str, params: &Params) -> String {
+fn override_cron_fields(cron: &str, params: &Params) -> String {
     let field = |(param, old): (&Param, &str)| {
         let given = params.get(param.name).and_then(Value::as_str).unwrap_or(old).to_lowercase();
         let shorten = |text: String, day: &&str| text.replace(day, &format!("{day:.3}"));
@@ -137,7 +139,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
         params.iter().filter(|(name, _)| CRON_FIELDS.iter().any(|f| f.name == *name))
     {
         let cron =
-            cron_with_params(DEFAULT_CRON, &Params::from_iter([(name.clone(), value.clone())]));
+            override_cron_fields(DEFAULT_CRON, &Params::from_iter([(name.clone(), value.clone())]));
         if cron.split(' ').count() != CRON_FIELDS.len()
             || cron_pattern::check_pattern(&cron).is_err()
         {
@@ -148,7 +150,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
     backup_params::check_level_and_expiry(params)
 }
 
-fn named_schedule(run: &Run) -> Result<ScheduleConfig, JobError> {
+fn find_requested_schedule(run: &Run) -> Result<ScheduleConfig, JobError> {
     let mut schedules = backup_schedules(&run.state(), database_name(run.params()));
     let name = backup_name(run.params());
     let found = schedules.remove(name);
@@ -161,35 +163,35 @@ fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value
     let given = run.params();
     let database = database_lookup::find_database(&state, given)?.name;
     run.has_config_path(&path(&["databases", &database, "id"]));
-    let mut params = old.as_ref().map(ScheduleConfig::shown_params).unwrap_or_default();
+    let mut params = old.as_ref().map(ScheduleConfig::params_without_secrets).unwrap_or_default();
     for name in [DB_NAME.name, LEVEL.name, EXPIRE.name] {
         params.extend(given.get(name).map(|value| (name.to_owned(), value.clone())));
     }
     if given.contains_key(VOLUME_NAME.name) || given.contains_key(VOLUME_ID.name) {
-        params.insert(VOLUME_NAME.name.to_owned(), json!(backup_volume(&state, given)?.0));
+        params.insert(VOLUME_NAME.name.to_owned(), json!(resolve_backup_volume(&state, given)?.0));
     }
     // Each change of the volume would end the archive, and make a full backup.
     for (other, schedule) in backup_schedules(&state, &database) {
-        let volume = schedule.shown_params().remove(VOLUME_NAME.name);
+        let volume = schedule.params_without_secrets().remove(VOLUME_NAME.name);
         if other != backup_name(given) && volume.as_ref() != params.get(VOLUME_NAME.name) {
             let why = format!("the schedule {other} uses another volume: remove it first");
             return Err(JobError::Declined(why));
         }
     }
-    let cron = cron_with_params(old.as_ref().map_or(DEFAULT_CRON, |old| &old.cron), given);
+    let cron = override_cron_fields(old.as_ref().map_or(DEFAULT_CRON, |old| &old.cron), given);
     cron_pattern::check_pattern(&cron)?;
     let zone = run.str_param(ZONE.name).or(old.as_ref().map(|old| &*old.zone)).unwrap_or(UTC);
     let job = db_backup_start::JOB.declaration.name;
     let schedule = ScheduleConfig {
         paused: !run.bool_param(ENABLED.name, old.as_ref().is_none_or(|old| !old.paused)),
-        ..ScheduleConfig::of_caller(run, (&cron, zone), job, &params)
+        ..ScheduleConfig::new_owned_by_caller(run, (&cron, zone), job, &params)
     };
     let next = write_schedule(run, &schedule_name(&database, backup_name(given)), &schedule)?;
     Ok(json!({"next": next}))
 }
 
 async fn add_schedule(run: Run) -> Result<Value, JobError> {
-    if named_schedule(&run).is_ok() {
+    if find_requested_schedule(&run).is_ok() {
         let name = backup_name(run.params());
         let why = format!("the schedule {name} exists: use db_backup_modify_schedule");
         return Err(JobError::Declined(why));
@@ -198,7 +200,7 @@ async fn add_schedule(run: Run) -> Result<Value, JobError> {
 }
 
 async fn remove_schedule(run: Run) -> Result<Value, JobError> {
-    named_schedule(&run)?;
+    find_requested_schedule(&run)?;
     run.remove_config(&schedule_path(database_name(run.params()), backup_name(run.params())))?;
     Ok(Value::Null)
 }

@@ -2,9 +2,9 @@
 //! created.
 
 use super::database_lookup::database_name;
-use super::node_checks;
+use super::node_capacity_checks;
 use super::parameter_checks::{self, PostgresParameterCheck};
-use crate::data_volumes::{self, VolumeRequester};
+use crate::data_volumes::{self, VolumeOperationClient};
 use crate::error::check_param_range;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_databases::database_config::{self, DataVolumeConfig, DatabaseConfig, INSTANCES_MAX};
-use tiebeam_databases::node_requests::VERSION_MIN;
 use tiebeam_databases::size_units::format_size;
+use tiebeam_databases::volume_node_requests::VERSION_MIN;
 use tiebeam_proto::RpcError;
 
 pub(super) const VOLUME_FIELDS: [&str; 2] = ["data_volume_name", "data_volume_id"];
@@ -77,7 +77,7 @@ fn requested_config(
     volume_name: &str,
     volume: &DataVolumeConfig,
 ) -> Result<DatabaseConfig, JobError> {
-    let mut active = data_volumes::ordered_nodes(run)?;
+    let mut active = data_volumes::nodes_in_given_order(run)?;
     let count = run.int_param("num_active_nodes").and_then(|n| n.try_into().ok()).unwrap_or(1);
     if count > active.len() {
         return Err(JobError::Declined(format!(
@@ -98,25 +98,25 @@ fn requested_config(
         volume_move_delay: run.int_param("volume_move_delay").map_or(600, i64::unsigned_abs),
         ..DatabaseConfig::default()
     };
-    config.check_strict(volume.redundancy).map_err(JobError::Declined)?;
+    config.validate_strict_replication(volume.redundancy).map_err(JobError::Declined)?;
     Ok(config)
 }
 
 /// Runs all checks.
 pub(super) async fn plan_new_database(
-    requester: &VolumeRequester<'_>,
+    requester: &VolumeOperationClient<'_>,
     volume: &DataVolumeConfig,
 ) -> Result<NewDatabasePlan, JobError> {
     let run = requester.run;
     check_database_name(&run.state(), run.params())?;
     let config = requested_config(run, requester.volume, volume)?;
-    let nodes = config.listed_nodes();
+    let nodes = config.all_configured_nodes();
     let given_port = run.int_param("port").and_then(|port| u16::try_from(port).ok());
     let ports = given_port.map_or_else(|| DEFAULT_PORTS.collect(), |port| vec![port]);
     let mut plan = NewDatabasePlan { config, ports, ..NewDatabasePlan::default() };
     let mut versions = BTreeMap::new();
     for node in &nodes {
-        let found = node_checks::inspect_node(requester, *node, &plan.ports).await?;
+        let found = node_capacity_checks::inspect_node(requester, *node, &plan.ports).await?;
         if !volume.nodes.contains(node) {
             plan.nodes_outside_volume.push(*node);
         } else if found.entries.is_none() {
@@ -124,15 +124,16 @@ pub(super) async fn plan_new_database(
             let why = format!("{directory} is missing: check that the disk is mounted");
             return Err(requester.decline(*node, why));
         }
-        node_checks::check_room(requester, *node, &found)?;
-        node_checks::check_memory(requester, *node, &found, &plan.config)?;
-        plan.ports = node_checks::unused_ports(requester, *node, found.free_ports, given_port)?;
+        node_capacity_checks::check_disk_space(requester, *node, &found)?;
+        node_capacity_checks::check_memory(requester, *node, &found, &plan.config)?;
+        plan.ports =
+            node_capacity_checks::unused_ports(requester, *node, found.free_ports, given_port)?;
         versions.insert(*node, found.versions);
     }
     plan.config.version = choose_version(requester, &versions, &mut plan.warnings)?;
     let first = nodes.first().copied().unwrap_or_default();
     let check = PostgresParameterCheck { requester, node: first, version: plan.config.version };
-    plan.config.parameters = check.accepted("params", &mut plan.warnings).await?;
+    plan.config.parameters = check.validate_parameters("params", &mut plan.warnings).await?;
     if plan.config.active.len() == 1 && volume.redundancy > 1 {
         plan.warnings.push("with one active node there is no standby and no failover".to_owned());
     } else if plan.config.active.len() > 1 && volume.redundancy == 1 {
@@ -142,7 +143,7 @@ pub(super) async fn plan_new_database(
 }
 
 fn choose_version(
-    requester: &VolumeRequester<'_>,
+    requester: &VolumeOperationClient<'_>,
     installed: &BTreeMap<u32, Vec<u32>>,
     warnings: &mut Vec<String>,
 ) -> Result<u32, JobError> {

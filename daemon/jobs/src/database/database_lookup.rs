@@ -8,7 +8,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase, restarts_lock_path};
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 use tiebeam_proto::RpcError;
@@ -46,14 +46,14 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
         let mut nodes = database.instance_nodes();
         if params.contains_key("node_list") {
             // The job itself also takes the id of a node that has left the cluster.
-            let named = crate::node_selector::node_targets(state, params, "node_list");
+            let named = crate::node_selector::job_targets_from_nodes(state, params, "node_list");
             nodes.extend(named.unwrap_or_default().nodes);
         }
         if params.contains_key("num_new_nodes") {
             nodes.extend(&database.config.reserve);
         }
         let targets = JobTargets::from_nodes(nodes);
-        Ok(targets.using(state, &["databases", &database.name]))
+        Ok(targets.with_config_dependency(state, &["databases", &database.name]))
     },
     ..READ
 };
@@ -81,17 +81,17 @@ pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDa
 }
 
 /// The database that the job names.
-pub(super) fn named_database(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
+pub(super) fn handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
     let database = find_database(&run.state(), run.params())?;
     Ok(DatabaseHandle::new(run, &database).with_timeout_param())
 }
 
 /// The newest health. Declines the job for a database that is held or has no data.
-pub(super) async fn changeable_health(
+pub(super) async fn ensure_changeable(
     database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealth, JobError> {
     let health = database.health().await?;
-    if health.database.is_held() || health.database.failover.is_none() {
+    if health.database.is_held_after_recovery() || health.database.failover.is_none() {
         let problems = health.problems(&database.run.state());
         let why = problems.first().map_or("", String::as_str);
         return Err(JobError::Declined(format!("{}: {why}", database.name)));
@@ -100,7 +100,7 @@ pub(super) async fn changeable_health(
 }
 
 /// The primary. Declines the job unless it runs, and its agent answers.
-pub(super) fn running_primary(
+pub(super) fn require_running_primary(
     database: &DatabaseHandle<'_>,
     health: &DatabaseHealth,
 ) -> Result<u32, JobError> {
@@ -110,8 +110,8 @@ pub(super) fn running_primary(
             Err(JobError::Declined(format!("{name} is stopped: use db_start first")))
         }
         Some((primary, _)) if health.run_state() == DatabaseRunState::Running => Ok(primary),
-        Some((primary, _)) if health.is_read_only() => Ok(primary),
-        _ => Err(JobError::Declined(format!("{name}: {}", database.describe(health)))),
+        Some((primary, _)) if health.is_primary_disk_full() => Ok(primary),
+        _ => Err(JobError::Declined(format!("{name}: {}", database.describe_health(health)))),
     }
 }
 
@@ -125,7 +125,8 @@ pub(super) fn ensure_stopped(health: &DatabaseHealth, purpose: &str) -> Result<(
 }
 
 pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseHealth) {
-    let offline = health.instances.keys().filter(|n| health.role(**n) == InstanceRole::Offline);
+    let offline =
+        health.instances.keys().filter(|n| health.role(**n) == PostgresInstanceRole::Offline);
     for node in offline {
         let name = run.state().node_name(*node);
         run.warn(format!("{name} is offline: its instance follows when the node is back"));

@@ -1,6 +1,6 @@
 //! `db_backup_list`: lists a database's backups, from the remote volumes themselves.
 
-use super::backup_lookup::{self, VolumeListing, format_time};
+use super::backup_lookup::{self, RemoteVolumeBackups, format_time};
 use super::backup_params;
 use super::database_lookup::{self, DB_NAME};
 use crate::{Job, JobError, Run};
@@ -26,9 +26,9 @@ pub(crate) static JOB: Job = Job {
 
 async fn db_backup_list(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::find_database(&run.state(), run.params())?;
-    let node = backup_lookup::online_node(&run, &database)?;
+    let node = backup_lookup::find_online_database_node(&run, &database)?;
     let own_volume = database.config.archive.as_ref().map(|archive| archive.volume.as_str());
-    let volumes = backup_lookup::list_all_volumes(&run, node, own_volume, None).await?;
+    let volumes = backup_lookup::list_backups_per_volume(&run, node, own_volume, None).await?;
     let mut backups = Vec::from_iter(backup_lookup::all_backups(&volumes));
     backups
         .retain(|(_, one)| one.database == database.name || run.bool_param("show_foreign", false));
@@ -37,7 +37,7 @@ async fn db_backup_list(run: Run) -> Result<Value, JobError> {
     Ok(backups.into_iter().map(|(volume, backup)| describe_backup(volume, backup, now_s)).collect())
 }
 
-fn describe_backup(volume: &VolumeListing, backup: &StoredBackup, now_s: i64) -> Value {
+fn describe_backup(volume: &RemoteVolumeBackups, backup: &StoredBackup, now_s: i64) -> Value {
     let to_minute = |seconds: i64| format!("{:.16}", format_time(seconds));
     let needed = volume.listing.dependencies(backup).map(|prior| prior.bid.to_string());
     let dependencies = Vec::from_iter(needed).join(",");
@@ -51,7 +51,7 @@ fn describe_backup(volume: &VolumeListing, backup: &StoredBackup, now_s: i64) ->
         "path": backup_lookup::backup_path(backup),
         "system": backup.database,
         "timestamp": to_minute(backup.started_s),
-        "ts": backup_lookup::start_digits(backup),
+        "ts": backup_lookup::compact_start_time(backup),
         "usable": backup.confirmed_us.is_some(),
         "usage": format!("{:.3} GiB", backup.stored_bytes as f64 / f64::from(1 << 30)),
         "volume": volume.name,

@@ -1,11 +1,11 @@
 //! `db_backup_start`: backs a running database up. The first backup begins its WAL archive.
 
-use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, backup_volume};
+use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
 use super::{backup_lookup, db_set, rolling_restart};
-use crate::backup_stores::{list_store, store_operation};
-use crate::data_volumes::{VolumeRequester, is_online};
-use crate::database_handle::{DatabaseHandle, after_a_change};
+use crate::backup_stores::{list_stored_backups, remote_volume_operation};
+use crate::data_volumes::{VolumeOperationClient, is_online};
+use crate::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
         precheck: backup_params::check_level_and_expiry,
         state_check: |state, _, params| {
             database_lookup::find_database(state, params)?;
-            backup_volume(state, params).map(drop)
+            resolve_backup_volume(state, params).map(drop)
         },
         ..backup_params::ACT
     },
@@ -57,11 +57,11 @@ pub(super) struct BackupPlan {
 
 async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobError> {
     let run = database.run;
-    let health = database_lookup::changeable_health(database).await?;
-    let primary = database_lookup::running_primary(database, &health)?;
+    let health = database_lookup::ensure_changeable(database).await?;
+    let primary = database_lookup::require_running_primary(database, &health)?;
     let resolved = &health.database;
     let state = resolved.failover.clone().unwrap_or_default();
-    let (volume, _) = backup_volume(&run.state(), run.params())?;
+    let (volume, _) = resolve_backup_volume(&run.state(), run.params())?;
     let in_use = resolved.active_archive().filter(|archive| archive.volume == volume).cloned();
     let is_new_archive = in_use.is_none();
     let archive = in_use.unwrap_or_else(|| {
@@ -80,7 +80,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
         epoch: state.epoch,
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: run.int_param(LEVEL.name).and_then(|level| level.try_into().ok()).unwrap_or(0),
-        expires_s: backup_params::expiry_s(run.params(), expiry_field, now)?,
+        expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
         // A clock that is wrong must not make backups expire.
         now_s: if run.clock().suspect_offset_us().is_some() { 0 } else { now.0 / 1_000_000 },
     };
@@ -88,7 +88,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
 }
 
 /// Checks that each standby's node sees the new archive, because it may become the primary.
-async fn check_other_nodes(
+async fn check_standbys_see_archive(
     run: &Run,
     database: &ResolvedDatabase,
     plan: &BackupPlan,
@@ -96,7 +96,7 @@ async fn check_other_nodes(
     let WalArchiveConfig { volume, name, .. } = &plan.archive;
     let others = database.config.active.iter().filter(|node| **node != plan.primary);
     for node in others.filter(|node| is_online(run, **node)) {
-        let why = match list_store(run, *node, volume, None).await? {
+        let why = match list_stored_backups(run, *node, volume, None).await? {
             Ok(listing) if listing.archives.contains(name) => continue,
             Ok(_) => "it must be one shared directory on all nodes".to_owned(),
             Err(why) => why,
@@ -109,7 +109,7 @@ async fn check_other_nodes(
     Ok(())
 }
 
-async fn begin_archive(
+async fn start_wal_archiving(
     database: &DatabaseHandle<'_>,
     resolved: &ResolvedDatabase,
     plan: &BackupPlan,
@@ -118,37 +118,38 @@ async fn begin_archive(
     let archive = &plan.archive;
     let instance = plan.options.instance.clone();
     let create = BackupStoreOperation::CreateArchive { instance, archive: archive.name.clone() };
-    let create = store_operation(&archive.volume, create);
-    VolumeRequester::for_database(run, resolved)
+    let create = remote_volume_operation(&archive.volume, create);
+    VolumeOperationClient::for_database(run, resolved)
         .run_command("archive", plan.primary, create)
         .await?;
-    run.memoize_across_reruns("shared", check_other_nodes(run, resolved, plan)).await?;
+    run.memoize_across_reruns("shared", check_standbys_see_archive(run, resolved, plan)).await?;
     if let Some(old) = resolved.active_archive() {
         run.warn(format!(
             "the WAL goes to {} now, and no longer to {}",
             archive.volume, old.volume
         ));
     }
-    db_set::run_as_child(database, "archive", json!({"set": {"archive": archive}})).await?;
-    rolling_restart::wait_until_loaded(database).await.map(drop).map_err(after_a_change)
+    db_set::run_db_set_job(database, "archive", json!({"set": {"archive": archive}})).await?;
+    rolling_restart::wait_for_config_reload(database).await.map(drop).map_err(declined_to_failed)
 }
 
 async fn db_backup_start(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
+    let database = database_lookup::handle_from_params(&run)?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
-    let (volume, volume_id) = backup_volume(&run.state(), run.params())?;
+    let (volume, volume_id) = resolve_backup_volume(&run.state(), run.params())?;
     let plan = run.memoize_across_reruns(PLAN_KEY, plan_backup(&database)).await?;
     if plan.is_new_archive {
-        begin_archive(&database, &resolved, &plan).await?;
+        start_wal_archiving(&database, &resolved, &plan).await?;
     }
-    let operation = store_operation(&volume, BackupStoreOperation::Backup(plan.options.clone()));
-    let requester = VolumeRequester::for_database(&run, &resolved);
+    let operation =
+        remote_volume_operation(&volume, BackupStoreOperation::Backup(plan.options.clone()));
+    let requester = VolumeOperationClient::for_database(&run, &resolved);
     let output = requester.run_command_for_output("backup", plan.primary, operation).await?;
     let backup: StoredBackup = backup_lookup::parse_command_output(&run, &output)?;
     if backup.level != plan.options.level {
         run.warn("the backup is a full one, because there was none to build on");
     }
     let ended_s = backup.confirmed_us.map(|time_us| time_us / 1_000_000);
-    db_set::run_as_child(&database, "ended", json!({"set": {"backup_end_s": ended_s}})).await?;
+    db_set::run_db_set_job(&database, "ended", json!({"set": {"backup_end_s": ended_s}})).await?;
     Ok(json!({"id": backup_lookup::backup_id(volume_id, &backup)}))
 }

@@ -2,10 +2,10 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterCheck};
-use super::rolling_restart::{self, RollingRestart};
-use super::{db_set, major_upgrade, node_checks};
-use crate::data_volumes::{self, VolumeRequester};
-use crate::database_handle::{DatabaseHandle, after_a_change};
+use super::rolling_restart::{self, DatabaseRollingRestart};
+use super::{db_set, major_upgrade, node_capacity_checks};
+use crate::data_volumes::{self, VolumeOperationClient};
+use crate::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,8 +14,8 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::database_health::DatabaseHealth;
-use tiebeam_databases::node_requests::{AdminPasswordChange, VolumeOperation};
 use tiebeam_databases::size_units::format_size;
+use tiebeam_databases::volume_node_requests::{AdminPasswordChange, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -78,7 +78,7 @@ pub(crate) static JOB: Job = Job {
 
 /// The result of the checks, which is memoized.
 #[derive(Serialize, Deserialize)]
-struct ConfigurationChange {
+struct DatabaseReconfigurationPlan {
     old: DatabaseConfig,
     new: DatabaseConfig,
     /// The configuration to go back to if an instance does not start.
@@ -104,14 +104,14 @@ fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, J
     Ok(new)
 }
 
-async fn requested_parameters(
+async fn merge_postgres_parameters(
     check: &PostgresParameterCheck<'_>,
     old: &DatabaseConfig,
     warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<String, String>, JobError> {
     let run = check.requester.run;
     let mut parameters = match run.param("params") {
-        Some(_) => check.accepted("params", warnings).await?,
+        Some(_) => check.validate_parameters("params", warnings).await?,
         None => old.parameters.clone(),
     };
     for entry in run.list_param("params_delete").iter().flat_map(|text| text.split_whitespace()) {
@@ -122,25 +122,30 @@ async fn requested_parameters(
             warnings.push(format!("`params_delete`: {name} is not set"));
         }
     }
-    parameters.extend(check.accepted("params_add", warnings).await?);
+    parameters.extend(check.validate_parameters("params_add", warnings).await?);
     Ok(parameters)
 }
 
 /// Checks memory, port and the parameters together, on each node that answers.
-async fn check_nodes(
-    requester: &VolumeRequester<'_>,
+async fn check_config_on_nodes(
+    requester: &VolumeOperationClient<'_>,
     health: &DatabaseHealth,
     new: &DatabaseConfig,
 ) -> Result<(), JobError> {
     let old = &health.database;
     let changed = ResolvedDatabase { config: new.clone(), ..old.clone() };
-    let nodes = new.listed_nodes().into_iter();
+    let nodes = new.all_configured_nodes().into_iter();
     for node in nodes.filter(|node| data_volumes::is_online(requester.run, *node)) {
         if new.memory != old.config.memory || new.port != old.config.port {
-            let found = node_checks::inspect_node(requester, node, &[new.port]).await?;
-            node_checks::check_memory(requester, node, &found, new)?;
+            let found = node_capacity_checks::inspect_node(requester, node, &[new.port]).await?;
+            node_capacity_checks::check_memory(requester, node, &found, new)?;
             if new.port != old.config.port {
-                node_checks::unused_ports(requester, node, found.free_ports, Some(new.port))?;
+                node_capacity_checks::unused_ports(
+                    requester,
+                    node,
+                    found.free_ports,
+                    Some(new.port),
+                )?;
             }
         }
         let parameters = changed.tuning_parameters();
@@ -156,37 +161,40 @@ async fn check_nodes(
     Ok(())
 }
 
-async fn plan_change(database: &DatabaseHandle<'_>) -> Result<ConfigurationChange, JobError> {
+async fn plan_change(
+    database: &DatabaseHandle<'_>,
+) -> Result<DatabaseReconfigurationPlan, JobError> {
     let run = database.run;
-    database_lookup::changeable_health(database).await?;
-    let health = rolling_restart::wait_until_loaded(database).await?;
+    database_lookup::ensure_changeable(database).await?;
+    let health = rolling_restart::wait_for_config_reload(database).await?;
     let old = health.database.config.clone();
     let mut new = requested_config(run, &old)?;
-    new.check_strict(health.database.volume.redundancy).map_err(JobError::Declined)?;
+    new.validate_strict_replication(health.database.volume.redundancy)
+        .map_err(JobError::Declined)?;
     // Without a standby, these changes would make commits wait, the new password's too.
     let password = run.param("password");
     let needs_standby = new.strict && (!old.strict || password.is_some());
     if needs_standby && old.running && !health.is_failover_ready() {
-        let why = database.describe(&health);
+        let why = database.describe_health(&health);
         return Err(JobError::Declined(format!("`strict` needs all standbys to stream: {why}")));
     }
     if new.port != old.port {
         database_lookup::ensure_stopped(&health, "a new `port`")?;
     }
-    let primary = password.map(|_| database_lookup::running_primary(database, &health));
+    let primary = password.map(|_| database_lookup::require_running_primary(database, &health));
     let password_node = primary.transpose()?;
-    let requester = VolumeRequester::for_database(run, &health.database);
+    let requester = VolumeOperationClient::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
     let node = nodes.min_by_key(|node| !data_volumes::is_online(run, *node)).unwrap_or_default();
     let check = PostgresParameterCheck { requester: &requester, node, version: old.version };
     let mut warnings = Vec::new();
-    new.parameters = requested_parameters(&check, &old, &mut warnings).await?;
+    new.parameters = merge_postgres_parameters(&check, &old, &mut warnings).await?;
     if new.memory != old.memory && new.parameters.contains_key("shared_buffers") {
         warnings.push("the parameter shared_buffers overrides its share of `mem_size`".to_owned());
     }
-    check_nodes(&requester, &health, &new).await?;
-    let fallback = rolling_restart::config_in_force(&health);
-    Ok(ConfigurationChange { old, new, fallback, password_node, warnings })
+    check_config_on_nodes(&requester, &health, &new).await?;
+    let fallback = rolling_restart::effective_config(&health);
+    Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, warnings })
 }
 
 async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
@@ -198,12 +206,14 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
         port: resolved.config.port,
         password: password.to_owned(),
     });
-    VolumeRequester::for_database(run, &resolved).run_command("password", primary, change).await?;
-    db_set::run_as_child(database, "password", json!({"admin_password": password})).await
+    VolumeOperationClient::for_database(run, &resolved)
+        .run_command("password", primary, change)
+        .await?;
+    db_set::run_db_set_job(database, "password", json!({"admin_password": password})).await
 }
 
 async fn db_configure(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
+    let database = database_lookup::handle_from_params(&run)?;
     if let Some(version) = major_upgrade::version_param(run.params())? {
         return major_upgrade::upgrade(&database, version).await;
     }
@@ -212,15 +222,18 @@ async fn db_configure(run: Run) -> Result<Value, JobError> {
     if run.is_action_dry_run() {
         return Ok(Value::Null);
     }
-    db_set::write_change(&database, "configure", &change.old, &change.new).await?;
+    db_set::write_changed_fields(&database, "configure", &change.old, &change.new).await?;
     if let Some(primary) = change.password_node {
-        set_password(&database, primary).await.map_err(after_a_change)?;
+        set_password(&database, primary).await.map_err(declined_to_failed)?;
     }
-    let mut health = rolling_restart::wait_until_loaded(&database).await?;
-    let is_needed = run.bool_param("restart", false) && !health.pending_restart_names().is_empty();
+    let mut health = rolling_restart::wait_for_config_reload(&database).await?;
+    let is_needed =
+        run.bool_param("restart", false) && !health.parameter_names_pending_restart().is_empty();
     if run.memoize_across_reruns("restart", async { Ok(is_needed) }).await? {
-        health = RollingRestart { database: &database, fallback: &change.fallback }.run().await?;
+        health = DatabaseRollingRestart { database: &database, fallback: &change.fallback }
+            .run()
+            .await?;
     }
     database_lookup::warn_about_offline_nodes(&run, &health);
-    Ok(json!({"pending_restart": health.pending_restart_names()}))
+    Ok(json!({"pending_restart": health.parameter_names_pending_restart()}))
 }

@@ -3,7 +3,7 @@
 use super::creation_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::database_lookup::{self, database_name};
 use super::db_set;
-use crate::data_volumes::{self, VolumeRequester, ignored_param};
+use crate::data_volumes::{self, VolumeOperationClient, ignored_legacy_param};
 use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use tiebeam_databases::database_config::{
     DatabasePasswords, ResolvedDatabase, directories_lock_path,
 };
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
-use tiebeam_databases::node_requests::{FirstInstanceOptions, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
 
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
@@ -64,8 +64,8 @@ pub(crate) static JOB: Job = Job {
                 "seconds for which a node is offline before a reserve replaces it (default: 600)",
             ),
             data_volumes::OWNER,
-            ignored_param("cluster"),
-            ignored_param("enable_auditing"),
+            ignored_legacy_param("cluster"),
+            ignored_legacy_param("enable_auditing"),
         ],
         examples: &[r#"{"db_name": "shop", "data_volume_name": "pg", "nodes": [11, 12, 13],
             "num_active_nodes": 3, "mem_size": "16 GiB"}"#],
@@ -76,9 +76,10 @@ pub(crate) static JOB: Job = Job {
             data_volumes::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },
         targets: |state, _, params| {
-            let mut targets = data_volumes::volume_targets(state, params, VOLUME_FIELDS)?;
+            let mut targets = data_volumes::volume_job_targets(state, params, VOLUME_FIELDS)?;
             if params.contains_key("nodes") {
-                targets.nodes = crate::node_selector::node_targets(state, params, "nodes")?.nodes;
+                targets.nodes =
+                    crate::node_selector::job_targets_from_nodes(state, params, "nodes")?.nodes;
             }
             Ok(targets)
         },
@@ -91,7 +92,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let name = database_name(run.params());
     let (volume_name, volume) =
         data_volumes::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
-    let requester = VolumeRequester { run: &run, disk: &volume.disk, volume: &volume_name };
+    let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &volume_name };
     let checks = creation_checks::plan_new_database(&requester, &volume);
     let plan: NewDatabasePlan = run.memoize_across_reruns("plan", checks).await?;
     data_volumes::warn_about_ignored_params(&run, JOB.declaration.params);
@@ -99,11 +100,11 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let id = plan.config.id.as_str();
     let admin_password = match run.str_param("password") {
         Some(given) => given.to_owned(),
-        None => run.secrets().derive_plaintext(ADMIN_PURPOSE, id)?,
+        None => run.secrets().derive_secret_plaintext(ADMIN_PURPOSE, id)?,
     };
     let passwords = DatabasePasswords {
         admin: Some(admin_password.clone()),
-        superuser: run.secrets().derive_plaintext(SUPERUSER_PURPOSE, id)?,
+        superuser: run.secrets().derive_secret_plaintext(SUPERUSER_PURPOSE, id)?,
     };
     let entry = json!({"create": plan.config, "ports": plan.ports, "password": passwords});
     let database = ResolvedDatabase {
@@ -113,9 +114,9 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         ..ResolvedDatabase::default()
     };
     let handle = DatabaseHandle::new(&run, &database);
-    db_set::run_as_child(&handle, "create", entry).await?;
+    db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
-    let options = FirstInstanceOptions {
+    let options = NewDataDirectoryOptions {
         directory: database.directory_name(),
         job: run.job_id(),
         version: plan.config.version,
@@ -127,7 +128,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         // The cause is the error to report. If the cleanup fails, `problems` names what is left.
         let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
-        let _ = db_set::run_as_child(&handle, "remove", json!({"remove": true})).await;
+        let _ = db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await;
         return Err(error);
     }
     let seeded = DatabaseFailoverStep::Seeded { node: first, timeline: 1, job: run.job_id() };
@@ -145,10 +146,10 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
 }
 
 async fn create_directories(
-    requester: &VolumeRequester<'_>,
+    requester: &VolumeOperationClient<'_>,
     plan: &NewDatabasePlan,
     first: u32,
-    options: FirstInstanceOptions,
+    options: NewDataDirectoryOptions,
 ) -> Result<(), JobError> {
     for node in &plan.nodes_outside_volume {
         requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
@@ -159,17 +160,19 @@ async fn create_directories(
 /// A database that takes writes counts as created even without its standbys, because only a job
 /// that succeeds shows the password.
 async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
-    let waited = database.wait_until("come up", |now| Ok(is_complete(now))).await;
+    let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
     let health = database.health().await?;
     if health.run_state() != DatabaseRunState::Running {
         return Err(JobError::Timeout(format!("{why}. To begin again, use db_stop and db_delete")));
     }
-    database.run.warn(format!("not all standbys have caught up: {}", database.describe(&health)));
+    database
+        .run
+        .warn(format!("not all standbys have caught up: {}", database.describe_health(&health)));
     Ok(health)
 }
 
-fn is_complete(health: &DatabaseHealth) -> bool {
+fn is_creation_complete(health: &DatabaseHealth) -> bool {
     let database = &health.database;
     let Some(state) = &database.failover else { return false };
     if !database.config.running {

@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
-use crate::data_volumes::{self, VolumeRequester};
+use crate::data_volumes::{self, VolumeOperationClient};
 use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::directories_lock_path;
 use tiebeam_databases::database_health::DatabaseRunState;
-use tiebeam_databases::node_requests::VolumeOperation;
+use tiebeam_databases::volume_node_requests::VolumeOperation;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -45,10 +45,10 @@ struct DatabaseDeletionPlan {
 }
 
 async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
-    let health = database_lookup::named_database(run)?.health().await?;
+    let health = database_lookup::handle_from_params(run)?.health().await?;
     let database = &health.database;
     let name = &database.name;
-    let can_be_forced = !database.config.running || database.is_held();
+    let can_be_forced = !database.config.running || database.is_held_after_recovery();
     if health.run_state() != DatabaseRunState::Setup {
         if !can_be_forced {
             return Err(JobError::Declined(format!("{name} is not stopped: use db_stop first")));
@@ -76,7 +76,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Conflict(format!("another job has started {}", database.name)));
     }
     let volume = &database.config.volume;
-    let requester = VolumeRequester::for_database(&run, &database);
+    let requester = VolumeOperationClient::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
         let remove = VolumeOperation::RemoveInstance { directory: directory.clone() };
@@ -91,6 +91,6 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
             run.state().node_name(node)
         ));
     }
-    db_set::run_as_child(&handle, "remove", json!({"remove": true})).await?;
+    db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await?;
     Ok(Value::Null)
 }

@@ -7,7 +7,7 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports, SECTION,
+    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionRule, SECTION,
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
@@ -42,34 +42,35 @@ struct ManualElectionPlan {
     epoch: u32,
     from: u32,
     was_held: bool,
-    needs: RequiredElectionReports,
+    needs: FailoverElectionRule,
     above: u32,
 }
 
 /// The instances without which the election cannot end.
-fn missing_instances(
+fn instances_blocking_election(
     health: &DatabaseHealth,
     state: &DatabaseFailoverState,
-    needs: RequiredElectionReports,
+    needs: FailoverElectionRule,
 ) -> Vec<u32> {
     let instances = &health.instances;
     let has_data = |node| health.status(node).is_some_and(|status| status.has_data);
-    let can_report = |node| instances.get(&node).is_some_and(|instance| instance.can_report());
+    let can_report =
+        |node| instances.get(&node).is_some_and(|instance| instance.can_join_election());
     let all = instances.keys().copied();
     match needs {
-        RequiredElectionReports::Usual if state.is_decided_by(can_report) => Vec::new(),
-        RequiredElectionReports::Usual => {
+        FailoverElectionRule::Usual if state.has_enough_election_reports(can_report) => Vec::new(),
+        FailoverElectionRule::Usual => {
             let needed = all.filter(|node| *node == state.last || state.quorum.contains(node));
             needed.filter(|node| !can_report(*node)).collect()
         }
         _ if !all.clone().any(|node| health.is_usable(node) && has_data(node)) => all.collect(),
-        RequiredElectionReports::All => all.filter(|node| !health.is_usable(*node)).collect(),
-        RequiredElectionReports::Any => Vec::new(),
+        FailoverElectionRule::All => all.filter(|node| !health.is_usable(*node)).collect(),
+        FailoverElectionRule::Any => Vec::new(),
     }
 }
 
 async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
-    let health = database_lookup::named_database(run)?.health().await?;
+    let health = database_lookup::handle_from_params(run)?.health().await?;
     let name = &health.database.name;
     let is_started = |state: &&DatabaseFailoverState| health.database.config.running || state.held;
     let Some(state) = health.database.failover.as_ref().filter(is_started) else {
@@ -77,11 +78,11 @@ async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
     };
     let is_forced = run.bool_param("force", false);
     let needs = match (is_forced, state.held) {
-        (true, _) => RequiredElectionReports::Any,
-        (false, true) => RequiredElectionReports::All,
+        (true, _) => FailoverElectionRule::Any,
+        (false, true) => FailoverElectionRule::All,
         (false, false) => state.needs,
     };
-    let missing = missing_instances(&health, state, needs);
+    let missing = instances_blocking_election(&health, state, needs);
     if !missing.is_empty() {
         let missing = health.describe_instances(&run.state(), &missing);
         return Err(JobError::Declined(match is_forced {
@@ -109,19 +110,19 @@ async fn start_held_database(database: &DatabaseHandle<'_>) -> Result<(), JobErr
     let DatabaseHandle { run, name, id, .. } = database;
     let mut change = json!({"set": {"running": true, "stop_immediately": null}});
     if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
-        let superuser = run.secrets().derive_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
+        let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
         change["password"] = json!(DatabasePasswords { admin: None, superuser });
     }
-    db_set::run_as_child(database, "start", change).await
+    db_set::run_db_set_job(database, "start", change).await
 }
 
 async fn db_failover(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
+    let database = database_lookup::handle_from_params(&run)?;
     let plan: ManualElectionPlan = run.memoize_across_reruns("plan", plan_election(&run)).await?;
     if plan.was_held {
         start_held_database(&database).await?;
     }
-    let verb = if plan.needs == RequiredElectionReports::Any { "forced" } else { "asked for" };
+    let verb = if plan.needs == FailoverElectionRule::Any { "forced" } else { "asked for" };
     let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());
     let elect =
         DatabaseFailoverStep::Elect { prefer: None, needs: plan.needs, above: plan.above, why };

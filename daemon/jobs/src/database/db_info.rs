@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::node_host;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 use tiebeam_proto::time::Time;
@@ -29,12 +29,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_info(run: Run) -> Result<Value, JobError> {
-    let health = database_lookup::named_database(&run)?.health().await?;
+    let health = database_lookup::handle_from_params(&run)?.health().await?;
     let state = run.world().latest_state();
     let config = &health.database.config;
     let names = |nodes: &[u32]| Vec::from_iter(nodes.iter().map(|node| state.node_name(*node)));
-    let has_failed =
-        |node: &u32| matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed);
+    let has_failed = |node: &u32| {
+        matches!(health.role(*node), PostgresInstanceRole::Offline | PostgresInstanceRole::Failed)
+    };
     let failed = Vec::from_iter(config.active.iter().copied().filter(has_failed));
     let is_running = health.run_state() == DatabaseRunState::Running;
     let elected = health.database.failover.as_ref().and_then(|failover| failover.primary);
@@ -68,7 +69,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
         "version": config.version,
         "suspended": names(&config.suspended),
         "problems": problems,
-        "pending_restart": health.pending_restart_names(),
+        "pending_restart": health.parameter_names_pending_restart(),
         "instances": Vec::from_iter(instances),
     }))
 }

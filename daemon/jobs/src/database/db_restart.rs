@@ -1,7 +1,7 @@
 //! `db_restart`: restarts a database's instances, one at a time.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use super::rolling_restart::{self, RollingRestart};
+use super::rolling_restart::{self, DatabaseRollingRestart};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
@@ -20,15 +20,17 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_restart(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
+    let database = database_lookup::handle_from_params(&run)?;
     let in_force = async {
-        let health = database_lookup::changeable_health(&database).await?;
-        database_lookup::running_primary(&database, &health)?;
-        Ok(rolling_restart::config_in_force(&rolling_restart::wait_until_loaded(&database).await?))
+        let health = database_lookup::ensure_changeable(&database).await?;
+        database_lookup::require_running_primary(&database, &health)?;
+        Ok(rolling_restart::effective_config(
+            &rolling_restart::wait_for_config_reload(&database).await?,
+        ))
     };
     let fallback = run.memoize_across_reruns("fallback", in_force).await?;
-    let health = RollingRestart { database: &database, fallback: &fallback }.run().await?;
-    if let names @ [_, ..] = health.pending_restart_names().as_slice() {
+    let health = DatabaseRollingRestart { database: &database, fallback: &fallback }.run().await?;
+    if let names @ [_, ..] = health.parameter_names_pending_restart().as_slice() {
         run.warn(format!("a restart is still pending for {}", names.join(", ")));
     }
     Ok(Value::Null)

@@ -1,12 +1,12 @@
 //! `db_restore`: replaces the data of a stopped database by a backup, or by its state at a time.
 
-use super::backup_lookup::{self, VolumeListing};
+use super::backup_lookup::{self, RemoteVolumeBackups};
+use super::data_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use super::new_data::{self, SeedNode};
-use crate::backup_stores::store_operation;
-use crate::data_volumes::VolumeRequester;
-use crate::database_handle::{DatabaseHandle, after_a_change, takes_writes};
+use crate::backup_stores::remote_volume_operation;
+use crate::data_volumes::VolumeOperationClient;
+use crate::database_handle::{DatabaseHandle, declined_to_failed, takes_writes};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,10 +14,10 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_databases::backup_catalog::{StoredBackup, restorable_ranges_us};
 use tiebeam_databases::backup_requests::{
-    BackupStoreOperation, RestoreOptions, RestoreTarget, RestoredSeed,
+    BackupStoreOperation, DatabaseRestoreResult, RestoreOptions, RestoreTarget,
 };
 use tiebeam_databases::database_config;
-use tiebeam_databases::node_requests::{FirstInstanceOptions, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
 use tiebeam_databases::wal_archive::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
             restore_target(params).map(drop)
         },
         since_level: feature_level::BACKUPS,
-        ..new_data::DECLARATION
+        ..data_replacement::DECLARATION
     },
     run: |run| Box::pin(db_restore(run)),
 };
@@ -83,12 +83,12 @@ struct RestorePlan {
     backup: StoredBackup,
 }
 
-async fn choose_node(database: &DatabaseHandle<'_>) -> Result<SeedNode, JobError> {
-    let health = database_lookup::changeable_health(database).await?;
+async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
+    let health = database_lookup::ensure_changeable(database).await?;
     if health.database.config.running || !database.run.bool_param("force", false) {
         database_lookup::ensure_stopped(&health, "db_restore")?;
     }
-    SeedNode::choose(database, &health)
+    DatabaseSeedNode::choose(database, &health)
 }
 
 /// Gets the newest commits of a source that runs in this cluster into its archive.
@@ -102,7 +102,10 @@ async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError>
         return Ok(());
     };
     let commit = VolumeOperation::ArchiveCommit((&source).into());
-    match VolumeRequester::for_database(run, &source).run_command("commit", primary, commit).await {
+    match VolumeOperationClient::for_database(run, &source)
+        .run_command("commit", primary, commit)
+        .await
+    {
         Err(JobError::Failed(why)) => run.warn(format!("the newest commits may be missing: {why}")),
         result => result?,
     }
@@ -111,11 +114,11 @@ async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError>
 
 /// The finished backups of `source`, oldest first. Other clusters may have a database of that name,
 /// so the backups of this cluster's database come before theirs.
-fn backups_of<'a>(
-    volumes: &'a [VolumeListing],
+fn usable_backups_of_source<'a>(
+    volumes: &'a [RemoteVolumeBackups],
     source: &str,
     own_id: Option<&str>,
-) -> Result<Vec<(&'a VolumeListing, &'a StoredBackup)>, JobError> {
+) -> Result<Vec<(&'a RemoteVolumeBackups, &'a StoredBackup)>, JobError> {
     let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes));
     backups.retain(|(_, backup)| backup.database == source && backup.confirmed_us.is_some());
     backups.sort_by_key(|(_, backup)| backup.confirmed_us);
@@ -136,7 +139,7 @@ fn backups_of<'a>(
 }
 
 /// Checks that `latest` by this backup is the newest state that a source in this cluster archived.
-fn check_latest(
+fn check_archive_is_current(
     run: &Run,
     archive: &WalArchiveConfig,
     backup: &StoredBackup,
@@ -153,12 +156,14 @@ fn check_latest(
 
 /// The newest of `backups` from which the WAL reaches the target.
 fn backup_for_time<'a>(
-    backups: &[(&'a VolumeListing, &'a StoredBackup)],
+    backups: &[(&'a RemoteVolumeBackups, &'a StoredBackup)],
     source: &str,
     target: RestoreTarget,
-) -> Result<(&'a VolumeListing, &'a StoredBackup), JobError> {
+) -> Result<(&'a RemoteVolumeBackups, &'a StoredBackup), JobError> {
     let found = match target {
-        RestoreTarget::Time(time_us) => backups.iter().rfind(|(_, one)| one.can_restore(time_us)),
+        RestoreTarget::Time(time_us) => {
+            backups.iter().rfind(|(_, one)| one.can_restore_to_time(time_us))
+        }
         _ => backups.last().filter(|(_, backup)| backup.wal.is_some_and(|wal| !wal.has_gap)),
     };
     if let Some(found) = found {
@@ -184,51 +189,58 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
     let target = restore_target(run.params())?;
     let needed = own_archive.filter(|_| id.is_none()).map(|archive| &*archive.volume);
     let with_wal_of = id.is_none().then_some(source);
-    let volumes = backup_lookup::list_all_volumes(run, node, needed, with_wal_of).await?;
+    let volumes = backup_lookup::list_backups_per_volume(run, node, needed, with_wal_of).await?;
     let (volume, backup) = match id {
         Some(id) => backup_lookup::find_backup(&volumes, id)?,
         None => {
-            let backups = backups_of(&volumes, source, own.as_ref().map(|own| &*own.id))?;
+            let backups =
+                usable_backups_of_source(&volumes, source, own.as_ref().map(|own| &*own.id))?;
             backup_for_time(&backups, source, target)?
         }
     };
     if let Some(archive) = own_archive.filter(|_| target == RestoreTarget::EndOfArchive) {
-        check_latest(run, archive, backup)?;
+        check_archive_is_current(run, archive, backup)?;
     }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
     }
     let database = database_lookup::find_database(&state, run.params())?;
-    let requester = VolumeRequester::for_database(run, &database);
-    new_data::check_nodes(&requester, &database, backup.version, backup.data_bytes).await?;
+    let requester = VolumeOperationClient::for_database(run, &database);
+    data_replacement::check_version_and_space(
+        &requester,
+        &database,
+        backup.version,
+        backup.data_bytes,
+    )
+    .await?;
     Ok(RestorePlan { volume: volume.name.clone(), backup: backup.clone() })
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
+    let database = database_lookup::handle_from_params(&run)?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let target = restore_target(run.params())?;
     let source = run.str_param("from").unwrap_or(&database.name);
-    let seed = run.memoize_across_reruns("node", choose_node(&database)).await?;
+    let seed = run.memoize_across_reruns("node", choose_restore_node(&database)).await?;
     if target != RestoreTarget::EndOfBackup {
         archive_newest_commits(&run, source).await?;
     }
     let RestorePlan { volume, backup } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
     let restore = BackupStoreOperation::Restore(RestoreOptions {
-        seed: FirstInstanceOptions::for_database(&resolved, run.job_id(), backup.version),
+        seed: NewDataDirectoryOptions::for_database(&resolved, run.job_id(), backup.version),
         archive: backup.archive,
         label: backup.label,
         source: backup.database,
         target,
     });
-    let requester = VolumeRequester::for_database(&run, &resolved);
-    let restore = store_operation(&volume, restore);
+    let requester = VolumeOperationClient::for_database(&run, &resolved);
+    let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
-    let restored: RestoredSeed = backup_lookup::parse_command_output(&run, &output)?;
-    seed.install(&database, restored.timeline, backup.version).await?;
+    let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&run, &output)?;
+    seed.activate_new_data(&database, restored.timeline, backup.version).await?;
     let start = json!({"set": {"running": true, "stop_immediately": null}});
-    db_set::run_as_child(&database, "start", start).await.map_err(after_a_change)?;
+    db_set::run_db_set_job(&database, "start", start).await.map_err(declined_to_failed)?;
     let health = database.wait_until("started", takes_writes).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     let end_of_backup = || backup.confirmed_us.map(|time_us| Time(time_us).to_rfc3339());

@@ -2,7 +2,7 @@
 
 use super::backup_schedules::{backup_schedules, schedule_path};
 use super::database_lookup::{self, DB_NAME};
-use super::node_checks::port_user;
+use super::node_capacity_checks::database_using_port;
 use crate::database_handle::DatabaseHandle;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::{Job, JobError, Run};
@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// Runs `db_set` for the database, with these further parameters, under the key `key`.
-pub(super) async fn run_as_child(
+pub(super) async fn run_db_set_job(
     database: &DatabaseHandle<'_>,
     key: &str,
     mut params: Value,
@@ -55,7 +55,7 @@ pub(super) async fn run_as_child(
 }
 
 /// Writes the fields in which `new` differs from `old`, unless another job has changed them since.
-pub(super) async fn write_change(
+pub(super) async fn write_changed_fields(
     database: &DatabaseHandle<'_>,
     key: &str,
     old: &DatabaseConfig,
@@ -74,7 +74,7 @@ pub(super) async fn write_change(
             || NODE_FIELDS.contains(&field.as_str()) && is_among_set(&NODE_FIELDS)
             || field == "running" && is_among_set(&["port"])
     });
-    run_as_child(database, key, json!({"set": set, "expect": expect})).await
+    run_db_set_job(database, key, json!({"set": set, "expect": expect})).await
 }
 
 fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
@@ -82,7 +82,7 @@ fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
 }
 
 /// Repeats the checks of a change that another job can have overtaken.
-fn check_change(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
+fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
     run.last_change_revision(&path(&[SECTION]));
     run.last_change_revision(&path(&[VOLUMES_SECTION]));
     let database = database_lookup::find_database(&run.state(), run.params())?;
@@ -95,13 +95,13 @@ fn check_change(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError
         serde_json::from_value(fields.into()).map_err(|e| JobError::failed(e.to_string()))?;
     let mut others = database_config::databases(&run.state());
     others.remove(&database.name);
-    if port_user(&others, &new.listed_nodes(), new.port).is_some() {
-        return Err(port_taken());
+    if database_using_port(&others, &new.all_configured_nodes(), new.port).is_some() {
+        return Err(port_taken_error());
     }
-    new.check_strict(database.volume.redundancy).map_err(JobError::Declined)
+    new.validate_strict_replication(database.volume.redundancy).map_err(JobError::Declined)
 }
 
-fn port_taken() -> JobError {
+fn port_taken_error() -> JobError {
     JobError::Conflict("another database has taken the port meanwhile".to_owned())
 }
 
@@ -111,12 +111,12 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     if let Some(entry) = run.param("create") {
         let config = serde_json::from_value(entry.clone());
         let config = config.map_err(|error| JobError::failed(error.to_string()))?;
-        run.set_config(&at, json!(with_free_port(&run, config)?))?;
+        run.set_config(&at, json!(recheck_and_assign_port(&run, config)?))?;
     } else if run.get_config(&at.child("id")).as_ref() != run.param("id") {
         return Err(JobError::Conflict(format!("{name} was deleted meanwhile")));
     }
     if let Some(expected) = run.param("expect").and_then(Value::as_object) {
-        check_change(&run, expected)?;
+        check_concurrent_changes(&run, expected)?;
     }
     for (field, value) in run.param("set").and_then(Value::as_object).into_iter().flatten() {
         let field = at.child(field);
@@ -143,7 +143,7 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
 }
 
 /// Repeats the checks that another job can have overtaken, and takes the first port that is left.
-fn with_free_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, JobError> {
+fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let state = run.state();
     super::creation_checks::check_database_name(&state, run.params())?;
@@ -151,9 +151,9 @@ fn with_free_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, J
         return Err(JobError::Conflict(format!("the volume {} was deleted", config.volume)));
     }
     let others = database_config::databases(&state);
-    let nodes = config.listed_nodes();
+    let nodes = config.all_configured_nodes();
     let ports = run.param("ports").and_then(Value::as_array).into_iter().flatten();
     let mut ports = ports.filter_map(|port| u16::try_from(port.as_u64()?).ok());
-    let is_free = |port: &u16| port_user(&others, &nodes, *port).is_none();
-    Ok(DatabaseConfig { port: ports.find(is_free).ok_or_else(port_taken)?, ..config })
+    let is_free = |port: &u16| database_using_port(&others, &nodes, *port).is_none();
+    Ok(DatabaseConfig { port: ports.find(is_free).ok_or_else(port_taken_error)?, ..config })
 }

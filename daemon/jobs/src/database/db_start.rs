@@ -20,10 +20,10 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_start(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
-    database_lookup::changeable_health(&database).await?;
+    let database = database_lookup::handle_from_params(&run)?;
+    database_lookup::ensure_changeable(&database).await?;
     let change = json!({"set": {"running": true, "stop_immediately": null}});
-    db_set::run_as_child(&database, "start", change).await?;
+    db_set::run_db_set_job(&database, "start", change).await?;
     let health = database.wait_until("started", takes_writes).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     Ok(Value::Null)

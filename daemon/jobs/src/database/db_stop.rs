@@ -2,11 +2,11 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use crate::database_handle::ensure_running_is;
+use crate::database_handle::ensure_desired_run_state;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
 pub(crate) static JOB: Job = Job {
@@ -31,20 +31,23 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn has_stopped(health: &DatabaseHealth) -> Result<bool, JobError> {
-    ensure_running_is(health, false)?;
+    ensure_desired_run_state(health, false)?;
     let is_settled = |node: &u32| {
         health.has_stopped(*node)
-            || matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed)
+            || matches!(
+                health.role(*node),
+                PostgresInstanceRole::Offline | PostgresInstanceRole::Failed
+            )
     };
     Ok(health.run_state() == DatabaseRunState::Setup && health.instances.keys().all(is_settled))
 }
 
 async fn db_stop(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
-    database_lookup::changeable_health(&database).await?;
+    let database = database_lookup::handle_from_params(&run)?;
+    database_lookup::ensure_changeable(&database).await?;
     let immediately = run.bool_param("force", false).then_some(true);
     let change = json!({"set": {"running": false, "stop_immediately": immediately}});
-    db_set::run_as_child(&database, "stop", change).await?;
+    db_set::run_db_set_job(&database, "stop", change).await?;
     let health = database.wait_until("stopped", has_stopped).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     Ok(Value::Null)

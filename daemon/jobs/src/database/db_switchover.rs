@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use crate::database_handle::DatabaseHandle;
-use crate::database_switchover::InstanceRestart;
+use crate::database_switchover::PostgresRestartRequest;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -35,11 +35,11 @@ pub(super) fn plan_switchover(
     database: &DatabaseHandle<'_>,
     health: &DatabaseHealth,
     mut allowed: Vec<u32>,
-) -> Result<InstanceRestart, JobError> {
-    let primary = database_lookup::running_primary(database, health)?;
+) -> Result<PostgresRestartRequest, JobError> {
+    let primary = database_lookup::require_running_primary(database, health)?;
     let target = health.switchover_candidates().into_iter().find(|node| allowed.contains(node));
     if target.is_some() {
-        return Ok(InstanceRestart::new(health, primary, target));
+        return Ok(PostgresRestartRequest::new(health, primary, target));
     }
     allowed.retain(|node| *node != primary);
     let why = match allowed.is_empty() {
@@ -49,9 +49,11 @@ pub(super) fn plan_switchover(
     Err(JobError::Declined(format!("no standby can take {} over: {why}", database.name)))
 }
 
-async fn plan(database: &DatabaseHandle<'_>) -> Result<InstanceRestart, JobError> {
-    let health = database_lookup::changeable_health(database).await?;
-    let primary = database_lookup::running_primary(database, &health)?;
+async fn plan_requested_switchover(
+    database: &DatabaseHandle<'_>,
+) -> Result<PostgresRestartRequest, JobError> {
+    let health = database_lookup::ensure_changeable(database).await?;
+    let primary = database_lookup::require_running_primary(database, &health)?;
     let active = &health.database.config.active;
     if database.run.param("to").is_none() {
         return plan_switchover(database, &health, active.clone());
@@ -72,8 +74,8 @@ async fn plan(database: &DatabaseHandle<'_>) -> Result<InstanceRestart, JobError
 }
 
 async fn db_switchover(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::named_database(&run)?;
-    let restart = run.memoize_across_reruns("plan", plan(&database)).await?;
+    let database = database_lookup::handle_from_params(&run)?;
+    let restart = run.memoize_across_reruns("plan", plan_requested_switchover(&database)).await?;
     restart.switch_to_preferred(&database).await?;
     let to = restart.prefer.map(|node| database.node_name(node));
     Ok(json!({"from": database.node_name(restart.node), "to": to}))

@@ -1,19 +1,21 @@
 //! `db_configure` with `version`: upgrades a stopped database to a newer PostgreSQL.
 
+use super::data_replacement::{self, DatabaseSeedNode};
 use super::database_lookup;
-use super::new_data::{self, SeedNode};
-use crate::data_volumes::VolumeRequester;
+use crate::data_volumes::VolumeOperationClient;
 use crate::database_handle::DatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_databases::backup_requests::{UpgradeCheck, UpgradeOptions};
+use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
 use tiebeam_databases::database_health::DatabaseHealth;
-use tiebeam_databases::node_requests::{FirstInstanceOptions, VERSION_MIN, VolumeOperation};
 use tiebeam_databases::size_units::format_size;
+use tiebeam_databases::volume_node_requests::{
+    NewDataDirectoryOptions, VERSION_MIN, VolumeOperation,
+};
 use tiebeam_proto::RpcError;
 
 /// The version to upgrade to, if the job has one.
@@ -28,9 +30,9 @@ pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
     version.map(Some).ok_or_else(wrong)
 }
 
-fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> UpgradeOptions {
-    let seed = FirstInstanceOptions::for_database(database, run.job_id(), version);
-    UpgradeOptions { instance: database.into(), seed }
+fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUpgradeOptions {
+    let seed = NewDataDirectoryOptions::for_database(database, run.job_id(), version);
+    PgUpgradeOptions { instance: database.into(), seed }
 }
 
 /// Makes all checks on the last primary, whose node it returns. The database may be running.
@@ -38,11 +40,11 @@ async fn check_upgrade(
     run: &Run,
     health: &DatabaseHealth,
     version: u32,
-) -> Result<(SeedNode, UpgradeCheck), JobError> {
+) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let database = &health.database;
     let state = database.failover.clone().unwrap_or_default();
-    let requester = VolumeRequester::for_database(run, database);
-    new_data::check_nodes(&requester, database, version, 0).await?;
+    let requester = VolumeOperationClient::for_database(run, database);
+    data_replacement::check_version_and_space(&requester, database, version, 0).await?;
     let parameters = database.config.parameters.clone();
     let check = VolumeOperation::CheckParameters { version, parameters };
     let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;
@@ -51,16 +53,17 @@ async fn check_upgrade(
         return Err(JobError::Declined(why));
     }
     let check = VolumeOperation::CheckUpgrade(upgrade_options(run, database, version));
-    let checked: UpgradeCheck = requester.query(state.last, check).await?;
-    new_data::check_nodes(&requester, database, version, checked.needed_bytes).await?;
-    Ok((SeedNode { epoch: state.epoch, node: state.last }, checked))
+    let checked: PgUpgradeCheckResult = requester.query(state.last, check).await?;
+    data_replacement::check_version_and_space(&requester, database, version, checked.needed_bytes)
+        .await?;
+    Ok((DatabaseSeedNode { epoch: state.epoch, node: state.last }, checked))
 }
 
 async fn plan_upgrade(
     database: &DatabaseHandle<'_>,
     version: u32,
-) -> Result<(SeedNode, UpgradeCheck), JobError> {
-    let health = database_lookup::changeable_health(database).await?;
+) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
+    let health = database_lookup::ensure_changeable(database).await?;
     database_lookup::ensure_stopped(&health, "a new `version`")?;
     check_upgrade(database.run, &health, version).await
 }
@@ -84,7 +87,7 @@ pub(super) async fn upgrade(
         return Ok(done);
     }
     if run.is_action_dry_run() {
-        let health = database_lookup::changeable_health(database).await?;
+        let health = database_lookup::ensure_changeable(database).await?;
         let (_, checked) = check_upgrade(run, &health, version).await?;
         return Ok(json!({
             "from": old,
@@ -97,14 +100,14 @@ pub(super) async fn upgrade(
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
     if checked.is_upgraded {
-        new_data::set_version(database, version).await?;
+        data_replacement::set_postgres_version(database, version).await?;
         return Ok(done);
     }
     let upgrade = VolumeOperation::Upgrade(upgrade_options(run, &resolved, version));
-    VolumeRequester::for_database(run, &resolved)
+    VolumeOperationClient::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;
-    seed.install(database, 1, version).await?;
+    seed.activate_new_data(database, 1, version).await?;
     run.warn("after db_start, run ANALYZE: an upgrade does not keep all statistics");
     Ok(done)
 }

@@ -1,11 +1,13 @@
 //! The jobs of the group `database`. They change the configuration by the child job `db_set`, and
 //! then wait for the instances, which the agents and the master's controller move.
 
+pub mod backup_delete_and_expiry;
 mod backup_lookup;
-pub mod backup_maintenance;
 mod backup_params;
+pub mod backup_progress_and_abort;
 pub mod backup_schedules;
 mod creation_checks;
+mod data_replacement;
 mod database_lookup;
 pub mod db_backup_list;
 pub mod db_backup_start;
@@ -24,10 +26,8 @@ pub mod db_state;
 pub mod db_stop;
 pub mod db_switchover;
 mod major_upgrade;
-mod new_data;
-mod node_checks;
-mod node_list_plan;
-pub mod node_lists;
+mod node_capacity_checks;
+pub mod node_change_jobs;
+mod node_change_plan;
 mod parameter_checks;
 mod rolling_restart;
-pub mod running_backup;

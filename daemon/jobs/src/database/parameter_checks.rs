@@ -2,13 +2,13 @@
 //! its own parameters.
 
 use crate::JobError;
-use crate::data_volumes::{self, VolumeRequester};
+use crate::data_volumes::{self, VolumeOperationClient};
 use crate::error::check_param_range;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_databases::node_requests::VolumeOperation;
 use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
+use tiebeam_databases::volume_node_requests::VolumeOperation;
 use tiebeam_proto::RpcError;
 
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
@@ -25,11 +25,11 @@ pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
     check_param_range(params, "port", 1024..=65535)?;
     check_param_range(params, "volume_move_delay", 0..=i32::MAX.into())?;
     data_volumes::owner_param(params)?;
-    given_parameters(params, "params")?;
-    given_parameters(params, "params_add").map(drop)
+    parse_postgres_parameters(params, "params")?;
+    parse_postgres_parameters(params, "params_add").map(drop)
 }
 
-fn given_parameters(
+fn parse_postgres_parameters(
     params: &Params,
     field: &str,
 ) -> Result<BTreeMap<String, PostgresParameterValue>, RpcError> {
@@ -40,7 +40,7 @@ fn given_parameters(
 
 /// Asks the PostgreSQL of one node about parameters.
 pub(super) struct PostgresParameterCheck<'a> {
-    pub requester: &'a VolumeRequester<'a>,
+    pub requester: &'a VolumeOperationClient<'a>,
     pub node: u32,
     pub version: u32,
 }
@@ -48,13 +48,13 @@ pub(super) struct PostgresParameterCheck<'a> {
 impl PostgresParameterCheck<'_> {
     /// The parameters in the job's parameter `field`, without those of Exasol. Any other one that
     /// PostgreSQL refuses declines the job.
-    pub(super) async fn accepted(
+    pub(super) async fn validate_parameters(
         &self,
         field: &str,
         warnings: &mut Vec<String>,
     ) -> Result<BTreeMap<String, String>, JobError> {
         let PostgresParameterCheck { requester, node, version } = *self;
-        let given = given_parameters(requester.run.params(), field)?;
+        let given = parse_postgres_parameters(requester.run.params(), field)?;
         let values = given.iter().map(|(name, given)| (name.clone(), given.value.clone()));
         let mut parameters = BTreeMap::from_iter(values);
         if parameters.is_empty() {

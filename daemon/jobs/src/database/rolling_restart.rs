@@ -4,30 +4,33 @@
 use super::{database_lookup, db_set};
 use crate::JobError;
 use crate::database_handle::{
-    DatabaseHandle, after_a_change, ensure_running_is, has_settled_primary,
+    DatabaseHandle, declined_to_failed, ensure_desired_run_state, has_serving_primary,
 };
-use crate::database_switchover::InstanceRestart;
-use tiebeam_databases::agent_protocol::InstanceRole;
+use crate::database_switchover::PostgresRestartRequest;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::DatabaseHealth;
 
 /// The database's configuration with the parameter values that its primary runs with.
-pub(super) fn config_in_force(health: &DatabaseHealth) -> DatabaseConfig {
+pub(super) fn effective_config(health: &DatabaseHealth) -> DatabaseConfig {
     let mut config = health.database.config.clone();
     if let Some((primary, _)) = health.primary() {
-        config.parameters.extend(health.pending_restart(primary));
+        config.parameters.extend(health.parameters_pending_restart(primary));
     }
     config
 }
 
 /// Waits until each running instance has loaded the newest configuration.
-pub(super) async fn wait_until_loaded(
+pub(super) async fn wait_for_config_reload(
     database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealth, JobError> {
     let has_loaded = |health: &DatabaseHealth, node: u32| {
         let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
         loaded.is_some_and(|loaded| loaded.revision >= health.database.revision)
-            || !matches!(health.role(node), InstanceRole::Primary | InstanceRole::Standby)
+            || !matches!(
+                health.role(node),
+                PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
+            )
     };
     let have_all_loaded =
         |health: &DatabaseHealth| Ok(health.instances.keys().all(|node| has_loaded(health, *node)));
@@ -35,36 +38,37 @@ pub(super) async fn wait_until_loaded(
 }
 
 /// Whether the instance can be expected to stream soon, if it does not yet.
-fn is_joining(health: &DatabaseHealth, node: u32) -> bool {
-    matches!(health.role(node), InstanceRole::Starting | InstanceRole::Standby)
+fn may_stream_soon(health: &DatabaseHealth, node: u32) -> bool {
+    matches!(health.role(node), PostgresInstanceRole::Starting | PostgresInstanceRole::Standby)
         && health.status(node).is_some_and(|status| status.error.is_none())
 }
 
-pub(super) struct RollingRestart<'a> {
+pub(super) struct DatabaseRollingRestart<'a> {
     pub database: &'a DatabaseHandle<'a>,
     /// The memory and the parameters to go back to if an instance does not start.
     pub fallback: &'a DatabaseConfig,
 }
 
-impl RollingRestart<'_> {
+impl DatabaseRollingRestart<'_> {
     /// Restarts the standbys, and then switches over. Returns the health afterwards.
     pub(super) async fn run(&self) -> Result<DatabaseHealth, JobError> {
-        self.restart_all().await.map_err(after_a_change)
+        self.restart_all().await.map_err(declined_to_failed)
     }
 
     async fn restart_all(&self) -> Result<DatabaseHealth, JobError> {
         let database = self.database;
         let (primary, standbys) = self.streaming_standbys("standbys", |_, _| true).await?;
         for node in standbys.iter().chain([&primary]) {
-            self.restart("restart", *node, primary).await?;
+            self.restart_instance("restart", *node, primary).await?;
         }
         // A standby can take a lower limit only after its primary has.
-        let is_pending = |health: &DatabaseHealth, node| !health.pending_restart(node).is_empty();
+        let is_pending =
+            |health: &DatabaseHealth, node| !health.parameters_pending_restart(node).is_empty();
         let (_, pending) = self.streaming_standbys("pending", is_pending).await?;
         for node in pending {
-            self.restart("second restart", node, primary).await?;
+            self.restart_instance("second restart", node, primary).await?;
         }
-        let health = wait_until_loaded(database).await?;
+        let health = wait_for_config_reload(database).await?;
         let is_left_out = |node: &u32| *node != primary && !standbys.contains(node);
         let left_out = Vec::from_iter(health.instances.keys().copied().filter(is_left_out));
         if !left_out.is_empty() {
@@ -83,15 +87,15 @@ impl RollingRestart<'_> {
         let choose = async {
             // A standby needs a moment to follow a new primary.
             let is_following = |health: &DatabaseHealth, node: &u32| {
-                health.has_caught_up(*node) || !is_joining(health, *node)
+                health.has_caught_up(*node) || !may_stream_soon(health, *node)
             };
             let have_followed = |health: &DatabaseHealth| {
-                ensure_running_is(health, true)?;
+                ensure_desired_run_state(health, true)?;
                 Ok(health.database.config.active.iter().all(|node| is_following(health, node)))
             };
             self.database.wait_until("got its standbys", have_followed).await?;
-            let health = wait_until_loaded(self.database).await?;
-            let primary = database_lookup::running_primary(self.database, &health)?;
+            let health = wait_for_config_reload(self.database).await?;
+            let primary = database_lookup::require_running_primary(self.database, &health)?;
             let mut standbys = health.switchover_candidates();
             standbys.retain(|node| wanted(&health, *node));
             Ok((primary, standbys))
@@ -100,14 +104,19 @@ impl RollingRestart<'_> {
     }
 
     /// Restarts one instance. `first_primary` is the primary at the beginning of the job.
-    async fn restart(&self, verb: &str, node: u32, first_primary: u32) -> Result<(), JobError> {
+    async fn restart_instance(
+        &self,
+        verb: &str,
+        node: u32,
+        first_primary: u32,
+    ) -> Result<(), JobError> {
         let database = self.database;
         let run = database.run;
         let plan = async {
-            let health = database.wait_until("got a primary", has_settled_primary).await?;
+            let health = database.wait_until("got a primary", has_serving_primary).await?;
             let is_primary = health.primary().is_some_and(|(primary, _)| primary == node);
             let successor = health.switchover_candidates().first().copied();
-            Ok(InstanceRestart::new(&health, node, successor.filter(|_| is_primary)))
+            Ok(PostgresRestartRequest::new(&health, node, successor.filter(|_| is_primary)))
         };
         let restart = run.memoize_across_reruns(&format!("{verb} n{node}"), plan).await?;
         let key = format!("result of {verb} n{node}");
@@ -122,14 +131,14 @@ impl RollingRestart<'_> {
         };
         let failure = format!("{name} does not start: {error}");
         // After a switchover the new values are in force, and are not taken back.
-        if result.primary == first_primary && self.take_back(node).await? {
+        if result.primary == first_primary && self.roll_back_parameters(node).await? {
             return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
         }
         Err(JobError::Failed(failure))
     }
 
     /// Restores the fallback, and waits for the instance. Returns false if nothing differed.
-    async fn take_back(&self, node: u32) -> Result<bool, JobError> {
+    async fn roll_back_parameters(&self, node: u32) -> Result<bool, JobError> {
         let database = self.database;
         let current = async { Ok(database.health().await?.database.config) };
         let current: DatabaseConfig = database.run.memoize_across_reruns("failed", current).await?;
@@ -141,12 +150,13 @@ impl RollingRestart<'_> {
         if restored == current {
             return Ok(false);
         }
-        db_set::write_change(database, "take-back", &current, &restored).await?;
+        db_set::write_changed_fields(database, "take-back", &current, &restored).await?;
         let is_back = |health: &DatabaseHealth| {
             let is_current = |revision| revision >= health.database.revision;
             let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
-            let is_up = health.is_streaming(node) || health.role(node) == InstanceRole::Primary;
-            Ok(has_tried && (!health.is_usable(node) || is_up && has_settled_primary(health)?))
+            let is_up =
+                health.is_streaming(node) || health.role(node) == PostgresInstanceRole::Primary;
+            Ok(has_tried && (!health.is_usable(node) || is_up && has_serving_primary(health)?))
         };
         database.wait_until("started with its old values", is_back).await?;
         Ok(true)

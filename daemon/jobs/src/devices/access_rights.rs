@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::device_action::JobPermitsAndDeviceAction;
+use tiebeam_core::device_action::JobPermitScope;
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
@@ -88,11 +88,11 @@ pub(crate) fn visible_registry(state: &State, caller: CallingUserAndTime<'_>) ->
 /// Returns the permits (delegated device rights) that authorize a read-only device job. Any valid
 /// permit of the caller is enough, because such a job shows only the devices that the caller may
 /// see.
-pub(crate) fn read_only_permit_scope(
+pub(crate) fn permits_for_read_job(
     state: &State,
     caller: CallingUserAndTime<'_>,
     _: &Params,
-) -> JobPermitsAndDeviceAction {
+) -> JobPermitScope {
     let permits = device_permits(state, caller).map(|(id, _)| *id).collect();
-    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
+    JobPermitScope { permits, ..JobPermitScope::default() }
 }

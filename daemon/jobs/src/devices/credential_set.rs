@@ -64,7 +64,7 @@ fn set_credential(
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
-    registry_edit::plan_edit(&run, set_credential)?;
+    registry_edit::edit_copy_in_job(&run, set_credential)?;
     let at = path(&["credentials", shared_params::str_param(run.params(), "name")]);
     run.set_config(
         &at,

@@ -62,7 +62,7 @@ pub(crate) static JOB: Job = Job {
 
 /// Renames an imported device that is already stored under one of its aliases. For example, a hosts
 /// file has the long name first, while genders uses the short one.
-fn use_stored_name(
+fn rename_to_registered_name(
     known: &DeviceSelectorResolver<'_>,
     name: String,
     mut fields: Value,
@@ -95,7 +95,7 @@ fn import_devices(
     let known = DeviceSelectorResolver::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
         merge_missing_fields(&mut fields, &shared);
-        use_stored_name(&known, name, fields)
+        rename_to_registered_name(&known, name, fields)
     };
     let listed = Vec::from_iter(listed.into_iter().map(named));
     let mut names = BTreeSet::new();

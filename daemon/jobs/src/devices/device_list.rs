@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
         state_check: shared_params::check_device_selectors,
-        scope: Some(access_rights::read_only_permit_scope),
+        scope: Some(access_rights::permits_for_read_job),
         since_level: feature_level::DEVICES,
         ..JobDeclaration::READ
     },
@@ -38,11 +38,11 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
     let devices = shared_params::selected_devices(
-        &access_rights::visible_registry(&run.state(), run.principal()),
+        &access_rights::visible_registry(&run.state(), run.caller_and_time()),
         run.params(),
     )?;
     if run.str_param("by") == Some("group") {
-        return Ok(group_table(&devices));
+        return Ok(build_group_table(&devices));
     }
     let columns = ["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];
     Ok(json!({"columns": columns, "rows": Value::from_iter(devices.iter().map(device_row))}))
@@ -61,7 +61,7 @@ fn device_row(Device { entry, target }: &Device) -> Value {
     })
 }
 
-fn group_table(devices: &[Device]) -> Value {
+fn build_group_table(devices: &[Device]) -> Value {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for Device { entry, target } in devices {
         entry.groups.iter().for_each(|group| groups.entry(group).or_default().push(&target.name));

@@ -67,7 +67,7 @@ pub(crate) static JOB: Job = Job {
             check_param_range(params, "timeout_s", 1..=SLOW_TIMEOUT_S)
         },
         state_check: check_params,
-        scope: Some(access_rights::read_only_permit_scope),
+        scope: Some(access_rights::permits_for_read_job),
         since_level: feature_level::DEVICES,
         ..JobDeclaration::READ
     },
@@ -118,10 +118,10 @@ fn drained_devices(
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
-    let registry = access_rights::visible_registry(&run.state(), run.principal());
+    let registry = access_rights::visible_registry(&run.state(), run.caller_and_time());
     let params = run.params();
     let mut query = parse_status_query(&registry, params)?;
-    if query.is_overview() {
+    if query.requests_default_columns() {
         query.hidden_checks = status_advice::checks_used_by_rules(&registry.advice_rules());
     }
     let limits = |usual_s: i64| DevicePollRequest {
@@ -147,7 +147,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
             .await;
     let state = run.world().latest_state();
-    let adviser = query.is_overview().then(|| DeviceStatusAdviser::new(&state, &run, &registry));
+    let adviser =
+        query.requests_default_columns().then(|| DeviceStatusAdviser::new(&state, &run, &registry));
     Ok(query.build_table(&devices, findings, |device, row| {
         adviser
             .iter()

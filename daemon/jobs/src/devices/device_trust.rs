@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "all"}"#],
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::DEVICES,
-        targets: super::shared_params::device_targets,
+        targets: super::shared_params::resolve_job_targets,
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(device_trust(run)),

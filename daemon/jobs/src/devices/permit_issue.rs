@@ -78,7 +78,7 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot, device_power[
     config_delete, config_log, config_diff, config_blame, config_undo";
 
 /// Completes a permit for paths.
-fn with_paths(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("paths"));
     }
@@ -124,7 +124,7 @@ fn parse_permit(
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
     if params.contains_key("paths") {
-        return with_paths(state, params, permit);
+        return parse_path_permit(state, params, permit);
     }
     if shared_params::bool_param(params, "reveal") {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
@@ -158,7 +158,7 @@ fn permit_memory_bytes(permit: &Permit) -> usize {
 
 async fn permit_issue(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let caller = run.principal();
+    let caller = run.caller_and_time();
     let valid = || state.permits.issued.values().filter(|one| one.is_valid(caller.now));
     if valid().count() >= PERMITS_MAX {
         return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));

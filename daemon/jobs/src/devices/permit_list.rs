@@ -39,7 +39,7 @@ pub(super) fn permit_to_json(
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let CallingUserAndTime { user, now } = run.principal();
+    let CallingUserAndTime { user, now } = run.caller_and_time();
     if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }

@@ -57,7 +57,7 @@ pub(crate) async fn send_probe_returning_node(
 ) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), DeviceCheckFailure> {
     let mut first_failure = None;
     for node in online_nodes_reaching_device(run, via)? {
-        match run.device_requests().send_probe_request(node, survey.clone()).await {
+        match run.probe_and_image_access().send_probe_request(node, survey.clone()).await {
             Err(failure) if failure.fault == DeviceCheckFailureKind::Failed => {
                 first_failure.get_or_insert(failure);
             }
@@ -71,7 +71,9 @@ fn group_by_proxy_nodes<'a>(
     devices: impl Iterator<Item = &'a Device>,
 ) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    devices.for_each(|device| groups.entry(device.entry.via_selectors()).or_default().push(device));
+    devices.for_each(|device| {
+        groups.entry(device.entry.gateway_node_selectors()).or_default().push(device)
+    });
     groups
 }
 
@@ -158,7 +160,7 @@ pub(crate) async fn collect_status_reports(
 
 /// Selectors for the cluster nodes that may query Slurm. If `via` is empty, all nodes are
 /// candidates, because any node with Slurm's commands can answer.
-pub(crate) fn slurm_query_selectors(via: &[String]) -> Vec<String> {
+pub(crate) fn slurm_query_node_selectors(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }
 
@@ -174,7 +176,7 @@ pub(crate) async fn query_slurm(
     let mut requests = Vec::new();
     for via in groups.keys() {
         requests.push(async {
-            send_probe_request(run, &slurm_query_selectors(via), survey.clone()).await
+            send_probe_request(run, &slurm_query_node_selectors(via), survey.clone()).await
         });
     }
     let answers = join_all(requests).await;

@@ -12,7 +12,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
-use tiebeam_devices::inventory::InventoryLineByDevice;
+use tiebeam_devices::inventory::DeviceLineNumbers;
 use tiebeam_devices::registry::{DeviceRegistry, DeviceRegistrySection};
 use tiebeam_proto::RpcError;
 
@@ -33,7 +33,7 @@ pub(crate) struct DeviceRegistryEditSummary {
     /// Warnings to add to the job's result.
     pub warnings: Vec<String>,
     /// The line numbers of an imported file, for error messages.
-    pub lines: InventoryLineByDevice,
+    pub lines: DeviceLineNumbers,
 }
 
 impl DeviceRegistryEditSummary {
@@ -136,7 +136,7 @@ pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<
 
 /// Applies the edit to a copy of the registry within a job. The job is planned again if the
 /// registry changes meanwhile.
-pub(crate) fn plan_edit(
+pub(crate) fn edit_copy_in_job(
     run: &Run,
     edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
@@ -152,7 +152,8 @@ pub(crate) async fn apply_and_write_edit(
     section: &str,
     edit: DeviceRegistryEditFn,
 ) -> Result<Value, JobError> {
-    let (mut registry, DeviceRegistryEditSummary { names, warnings, .. }) = plan_edit(&run, edit)?;
+    let (mut registry, DeviceRegistryEditSummary { names, warnings, .. }) =
+        edit_copy_in_job(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     let before = run.state();
     let mut tally = DeviceResultSummary::default();

@@ -71,28 +71,29 @@ const USED_ENTRIES: [(&str, &[&str]); 6] = [
 ];
 
 /// The targets of a job that acts on the devices in the parameter `devices` or `device`.
-pub(crate) fn device_targets(
+pub(crate) fn resolve_job_targets(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let mut targets = JobTargets::default();
     if params.contains_key("devices") {
-        targets = device_targets_or_all(state, caller, params)?;
+        targets = resolve_targets_default_all(state, caller, params)?;
     }
     targets.devices.extend(params.get("device").and_then(Value::as_str).map(str::to_owned));
     for (param, section) in USED_ENTRIES {
-        targets = targets.using(state, &[section, &[str_param(params, param)]].concat());
+        targets =
+            targets.with_config_dependency(state, &[section, &[str_param(params, param)]].concat());
     }
     let rows = params.get("rows").and_then(Value::as_array).into_iter().flatten();
     for image in rows.filter_map(|row| row["image"].as_str()) {
-        targets = targets.using(state, &["firmware", "images", image]);
+        targets = targets.with_config_dependency(state, &["firmware", "images", image]);
     }
     Ok(targets)
 }
 
 /// The targets of a job whose parameter `devices` defaults to all devices.
-pub(crate) fn device_targets_or_all(
+pub(crate) fn resolve_targets_default_all(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
@@ -110,5 +111,5 @@ pub(crate) fn check_device_selectors(
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    device_targets_or_all(state, caller, params).map(drop)
+    resolve_targets_default_all(state, caller, params).map(drop)
 }

@@ -108,8 +108,8 @@ impl<'a> DeviceStatusAdviser<'a> {
         run: &'a Run,
         visible: &DeviceRegistry,
     ) -> DeviceStatusAdviser<'a> {
-        let caller = run.principal();
-        let viewer = run.caller_as_viewer();
+        let caller = run.caller_and_time();
+        let viewer = run.caller_job_visibility();
         let counted = |rule: DeviceAdviceRule| {
             let record = rule
                 .success_counts(visible.devices.keys().map(|name| state.past_device_actions(name)));

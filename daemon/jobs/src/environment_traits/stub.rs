@@ -52,24 +52,24 @@ macro_rules! stub {
 
 stub! {
     StubWorld for World;
-    fn clock(&self) -> &dyn Clock { &DefaultWorldStub }
+    fn clock(&self) -> &dyn JobClock { &DefaultWorldStub }
     fn secrets(&self) -> &dyn SecretsAccess { &DefaultWorldStub }
     fn history(&self) -> &dyn HistoryAccess { &DefaultWorldStub }
     fn cluster(&self) -> &dyn ClusterAccess { &DefaultWorldStub }
-    fn devices(&self) -> &dyn DeviceAccess { &DefaultWorldStub }
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess { &DefaultWorldStub }
     fn databases(&self) -> &dyn DatabaseAccess { &DefaultWorldStub }
-    fn files(&self) -> &dyn FileAccess { &DefaultWorldStub }
+    fn files(&self) -> &dyn BucketFileAccess { &DefaultWorldStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
-    fn program_result(&self, key: &str) -> StubFuture<Result<ProgramResult, JobError>> {
+    fn command_program_result(&self, key: &str) -> StubFuture<Result<ProgramResult, JobError>> {
         Box::pin(async { Ok(ProgramResult::default()) })
     }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
     fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
     }
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> { None }
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> { None }
     fn recorded_value(&self, key: &str) -> Option<Value> { None }
     fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("record_value")) })
@@ -82,12 +82,12 @@ stub! {
 }
 
 stub! {
-    StubClock for Clock;
+    StubClock for JobClock;
     fn now(&self) -> Time { Time::default() }
     fn suspect_offset_us(&self) -> Option<i64> { None }
     fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
     fn cluster_time_us(&self) -> u64 { 0 }
-    fn expiry_clock(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
         let clock_us = StubClock::cluster_time_us(self);
         ClusterAndWallTime { clock_us, wall: StubClock::now(self) }
     }
@@ -106,12 +106,12 @@ stub! {
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         Err(not_provided_error("seal"))
     }
-    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool { false }
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret { panic_not_provided("derive") }
-    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool { false }
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce { panic_not_provided("derive") }
+    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
         Err(not_provided_error("derive_plaintext"))
     }
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(&self, offer: &CertificateCheckRequest) -> Result<CheckedCertificate, JobError> {
         Err(not_provided_error("check_certificate"))
     }
     fn certificates(&self) -> Value { panic_not_provided("certificates") }
@@ -128,11 +128,11 @@ stub! {
     fn read_history(&self, reading: HistoryReadFn) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("read_history")) })
     }
-    fn first_job_of(&self, user: &str) -> u64 { 0 }
+    fn account_first_job_sequence(&self, user: &str) -> u64 { 0 }
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
         Err(not_provided_error("find_job_by_id"))
     }
-    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
         Err(not_provided_error("last_success"))
     }
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
@@ -150,14 +150,14 @@ stub! {
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
     fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
-    fn seen_since(&self, node: u32, since_us: u64) -> bool { true }
+    fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool { true }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
     fn health(&self) -> Value { panic_not_provided("health") }
-    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
+    fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
         panic_not_provided("wait_published")
     }
     fn query_or_restart_daemon(&self, node: u32, ending: String)
-        -> StubFuture<Option<DaemonInstance>>
+        -> StubFuture<Option<DaemonProcessInfo>>
     {
         Box::pin(async { None })
     }
@@ -169,7 +169,7 @@ stub! {
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })
     }
-    fn collect_debug(&self, request: SupportArchiveRequest)
+    fn write_support_archive(&self, request: SupportArchiveRequest)
         -> StubFuture<Result<WrittenSupportArchive, JobError>>
     {
         Box::pin(async { Err(not_provided_error("collect_debug")) })
@@ -177,13 +177,13 @@ stub! {
 }
 
 stub! {
-    StubDevices for DeviceAccess;
+    StubDevices for ProbeAndImageStoreAccess;
     fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
         -> StubFuture<DevicePollResult> {
         let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
         Box::pin(async { Err(failure) })
     }
-    fn image_request(&self, node: u32, request: FirmwareImageStoreRequest)
+    fn call_image_store(&self, node: u32, request: FirmwareImageStoreRequest)
         -> StubFuture<Result<Value, String>>
     {
         Box::pin(async { Err(not_provided_error("image_request").to_string()) })
@@ -195,7 +195,7 @@ stub! {
     fn health(&self, name: String) -> StubFuture<Option<DatabaseHealth>> {
         Box::pin(async { None })
     }
-    fn query_node(&self, node: u32, request: VolumeNodeRequest)
+    fn query_volume_on_node(&self, node: u32, request: VolumeNodeRequest)
         -> StubFuture<Result<Value, String>>
     {
         Box::pin(async { Err(not_provided_error("query_node").to_string()) })
@@ -203,22 +203,22 @@ stub! {
     fn cancel_backup(&self, job: u64, user: String) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("cancel_backup")) })
     }
-    fn propose_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
+    fn propose_failover_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("propose_step")) })
     }
 }
 
 stub! {
-    StubFiles for FileAccess;
-    fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileContent, JobError>> {
+    StubFiles for BucketFileAccess;
+    fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileDigestAndSize, JobError>> {
         Box::pin(async { Err(not_provided_error("store_on_majority")) })
     }
-    fn is_missing(&self, path: &str) -> bool { false }
+    fn is_file_unavailable(&self, path: &str) -> bool { false }
     fn has_all_files(&self, node: u32) -> StubFuture<bool> { Box::pin(async { true }) }
-    fn read_plugin(&self, archive: FileContent) -> StubFuture<Result<PluginManifest, JobError>> {
+    fn read_plugin_manifest(&self, archive: FileDigestAndSize) -> StubFuture<Result<PluginManifest, JobError>> {
         Box::pin(async { Err(not_provided_error("read_plugin")) })
     }
-    fn plugin_user_on(&self, node: u32, plugin: String) -> StubFuture<Result<String, String>> {
+    fn query_plugin_system_user(&self, node: u32, plugin: String) -> StubFuture<Result<String, String>> {
         Box::pin(async { Err(not_provided_error("plugin_user_on").to_string()) })
     }
     fn bucketfs_port(&self) -> Option<u16> { None }

@@ -111,15 +111,16 @@ fn is_valid_signing_key(secret: &str) -> bool {
 }
 
 /// Whether the call removes the field `key`.
-fn removes_field(params: &Params, key: &str) -> bool {
+fn call_removes_field(params: &Params, key: &str) -> bool {
     REMOVABLE.contains(&key) && params.get(key).is_some_and(|text| text == "")
 }
 
 /// Validates the parameters and returns the unencrypted fields that the call sets.
 fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
     let all = configured_feeds(state);
-    let text =
-        |key: &str| params.get(key).and_then(Value::as_str).filter(|_| !removes_field(params, key));
+    let text = |key: &str| {
+        params.get(key).and_then(Value::as_str).filter(|_| !call_removes_field(params, key))
+    };
     let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
     let form = params
         .get("as")
@@ -191,10 +192,10 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
     for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set_config(&at.child(&key), value)?;
     }
-    for key in ["to", "secret"].into_iter().filter(|key| !removes_field(run.params(), key)) {
+    for key in ["to", "secret"].into_iter().filter(|key| !call_removes_field(run.params(), key)) {
         run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
     }
-    for key in REMOVABLE.into_iter().filter(|key| removes_field(run.params(), key)) {
+    for key in REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {
             run.remove_config(&at.child(key))?;
         }

@@ -18,7 +18,8 @@ pub(crate) static JOB: Job = Job {
         locks: no_locks,
         targets: |state, _, params| {
             let name = feed_config::feed_name_param(params);
-            Ok(JobTargets::default().using(state, &[tiebeam_core::feed_cursor::SECTION, name]))
+            Ok(JobTargets::default()
+                .with_config_dependency(state, &[tiebeam_core::feed_cursor::SECTION, name]))
         },
         ..feed_config::DECLARATION
     },

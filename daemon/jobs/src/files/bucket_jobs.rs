@@ -5,7 +5,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::bucket_files::{
-    self, FileChange, PLUGIN_BUCKET, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY,
+    self, BucketFileChange, PLUGIN_BUCKET, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY,
 };
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
@@ -28,8 +28,8 @@ const WRITE_PASSWORD: Param = Param::optional(
 
 const DECLARATION: JobDeclaration = JobDeclaration {
     kind: Kind::Modify,
-    locks: |_, params| vec![JobPathLock::write(entry_path(params).as_str())],
-    precheck: check_names,
+    locks: |_, params| vec![JobPathLock::write(bucket_config_path(params).as_str())],
+    precheck: check_bucket_name_params,
     state_check: |state, _, params| {
         check_bucket_exists(state, NAME.name, text_param(params, NAME.name))
     },
@@ -65,7 +65,7 @@ pub(crate) static MODIFY: Job = Job {
         examples: &[r#"{"bucket_name": "models", "public": true}"#],
         ..DECLARATION
     },
-    run: |run| Box::pin(async move { set_fields(&run, &existing_entry(&run)?) }),
+    run: |run| Box::pin(async move { set_bucket_access(&run, &existing_bucket_path(&run)?) }),
 };
 
 pub(crate) static DELETE: Job = Job {
@@ -85,11 +85,11 @@ pub(crate) static DELETE: Job = Job {
     run: |run| Box::pin(async move { delete_bucket(&run) }),
 };
 
-fn entry_path(params: &Params) -> ConfigPath {
+fn bucket_config_path(params: &Params) -> ConfigPath {
     path(&[SECTION, text_param(params, NAME.name)])
 }
 
-fn check_names(params: &Params) -> Result<(), RpcError> {
+fn check_bucket_name_params(params: &Params) -> Result<(), RpcError> {
     shared_params::check_bucketfs_name(params)?;
     match text_param(params, NAME.name) {
         PLUGIN_BUCKET => Err("the bucket plugins is built in; give another name"),
@@ -98,23 +98,23 @@ fn check_names(params: &Params) -> Result<(), RpcError> {
     .map_err(|rule| RpcError::invalid(NAME.name, rule))
 }
 
-fn existing_entry(run: &Run) -> Result<ConfigPath, JobError> {
-    let entry = entry_path(run.params());
+fn existing_bucket_path(run: &Run) -> Result<ConfigPath, JobError> {
+    let entry = bucket_config_path(run.params());
     run.last_change_revision(&entry);
     check_bucket_exists(&run.state(), NAME.name, text_param(run.params(), NAME.name))?;
     Ok(entry)
 }
 
 fn add_bucket(run: &Run) -> Result<Value, JobError> {
-    let entry = entry_path(run.params());
+    let entry = bucket_config_path(run.params());
     if run.has_config_path(&entry) {
         let name = text_param(run.params(), NAME.name);
         return Err(JobError::failed(format!("the bucket {name} exists; use bucket_modify")));
     }
-    set_fields(run, &entry)
+    set_bucket_access(run, &entry)
 }
 
-fn set_fields(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
+fn set_bucket_access(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
     if let Some(public) = run.param(PUBLIC.name) {
         run.set_config(&entry.child(PUBLIC.name), public.clone())?;
     }
@@ -130,13 +130,15 @@ fn set_fields(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
 }
 
 fn delete_bucket(run: &Run) -> Result<Value, JobError> {
-    run.remove_config(&existing_entry(run)?)?;
+    run.remove_config(&existing_bucket_path(run)?)?;
     if run.bool_param("force", false) {
         let bucket = text_param(run.params(), NAME.name).to_owned();
         if let count @ 1.. = run.state().bucket_file_count(&bucket) {
             run.warn(format!("files that are deleted with the bucket: {count}"));
         }
-        run.add_state_write(PlannedStateWrite::File { change: FileChange::DeleteAll { bucket } });
+        run.add_state_write(PlannedStateWrite::File {
+            change: BucketFileChange::DeleteAll { bucket },
+        });
     }
     Ok(Value::Null)
 }

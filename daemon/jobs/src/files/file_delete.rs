@@ -3,7 +3,7 @@
 use super::shared_params::{self, path_param};
 use crate::{Job, Run};
 use serde_json::{Value, json};
-use tiebeam_core::bucket_files::FileChange;
+use tiebeam_core::bucket_files::BucketFileChange;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
@@ -25,6 +25,6 @@ fn file_delete(run: &Run) -> Value {
         run.warn(format!("there is no file {path}"));
     }
     let output = json!({"path": path, "deleted": exists});
-    run.add_state_write(PlannedStateWrite::File { change: FileChange::Delete { path } });
+    run.add_state_write(PlannedStateWrite::File { change: BucketFileChange::Delete { path } });
     output
 }

@@ -4,7 +4,7 @@ use super::shared_params::{self, PATH, path_param};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tiebeam_core::bucket_files::{FileChange, FileContent};
+use tiebeam_core::bucket_files::{BucketFileChange, FileDigestAndSize};
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
@@ -44,12 +44,14 @@ async fn file_put(run: Run) -> Result<Value, JobError> {
     state.check_file_put(&path, 0).map_err(|why| JobError::Declined(why.to_string()))?;
     let content = match run.str_param("content") {
         Some(text) => run.world().files().store_on_majority(text.as_bytes().to_vec()).await?,
-        None => FileContent::deserialize(json!(run.params()))
+        None => FileDigestAndSize::deserialize(json!(run.params()))
             .map_err(|error| JobError::failed(error.to_string()))?,
     };
     // The output has no digest, because a short secret text could be guessed from it.
     let replaced = state.files.get(path.as_str()).map(|old| &old.job);
     let output = json!({"path": path, "bytes": content.bytes, "replaced_job": replaced});
-    run.add_state_write(PlannedStateWrite::File { change: FileChange::Put { path, content } });
+    run.add_state_write(PlannedStateWrite::File {
+        change: BucketFileChange::Put { path, content },
+    });
     Ok(output)
 }

@@ -3,6 +3,6 @@
 pub(crate) mod bucket_jobs;
 pub(crate) mod bucketfs_jobs;
 pub(crate) mod file_delete;
-pub(crate) mod file_lookup;
+pub(crate) mod file_get_and_list;
 pub(crate) mod file_put;
 mod shared_params;

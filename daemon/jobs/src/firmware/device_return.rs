@@ -7,11 +7,11 @@
 
 use super::inventory::{self, BmcSystemAndFirmware};
 use super::out_of_service::{self, STALL_POLLS};
-use super::poll_count_timeout::PollTimer;
+use super::poll_timer::PollTimer;
 use super::preconditions;
 use super::update_options::{self, ACT_PARAMS, DEVICE};
+use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::action_params::DeviceActionParams;
-use crate::devices::action::device_handle::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::{quorum_guard, slurm_drain};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -113,7 +113,7 @@ async fn wait_until_idle_and_restored(
         if machine.call.is_forced {
             return Err(JobError::Declined(why));
         }
-        if wait.has_lasted_polls(UNRESPONSIVE_POLLS) {
+        if wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
         wait.report_and_sleep(0, &describe(&why)).await?;
@@ -141,7 +141,7 @@ async fn wait_until_idle_and_restored(
                     None if matches!(was, Some("up" | "on")) && !status.has_power_state("on") => {
                         if may_start
                             && status.has_power_state("off")
-                            && wait.has_lasted_polls(AGREEING_POLLS)
+                            && wait.has_elapsed_poll_intervals(AGREEING_POLLS)
                         {
                             return Ok(None);
                         }
@@ -163,7 +163,7 @@ async fn wait_until_idle_and_restored(
                 }
             }
         };
-        if wait.has_lasted_polls(UNRESPONSIVE_POLLS) {
+        if wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
         wait.report_and_sleep(0, &describe(&why)).await?;
@@ -227,7 +227,7 @@ async fn wait_for_vcenter_host(
             }
             _ => return Ok(()),
         };
-        if wait.has_lasted_polls(STALL_POLLS) || machine.call.is_forced && !must_serve {
+        if wait.has_elapsed_poll_intervals(STALL_POLLS) || machine.call.is_forced && !must_serve {
             return Err(JobError::Failed(why));
         }
         wait.report_and_sleep(50, &format!("{}: {why}", machine.name())).await?;

@@ -4,7 +4,7 @@ use super::update_options::{self, DEVICE, LIMIT_S};
 use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
 use tiebeam_core::State;
-use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitsAndDeviceAction};
+use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitScope};
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 
@@ -41,7 +41,7 @@ pub(crate) static JOB: Job = Job {
             )?;
             image_and_plan_lookup::find_image(state, params).map(drop)
         },
-        scope: Some(device_scope),
+        scope: Some(flash_permit_scope),
         // The job's deadline is longer than any allowed `limit_s` parameter. The time limit for
         // flashing therefore expires first, while the job can still poll the BMC.
         deadline_s: Some(2 * LIMIT_S.1),
@@ -60,11 +60,7 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
 /// Returns the device that the job affects, with an empty list of permits (delegated rights). No
 /// permit authorizes a direct call of this job. When it runs as a child job, it inherits its
 /// parent's permits.
-fn device_scope(
-    state: &State,
-    _: CallingUserAndTime<'_>,
-    params: &Params,
-) -> JobPermitsAndDeviceAction {
+fn flash_permit_scope(state: &State, _: CallingUserAndTime<'_>, params: &Params) -> JobPermitScope {
     let takes_down = |_: &u32| {
         image_and_plan_lookup::find_image(state, params).is_ok_and(|image| image.restarts_host())
     };
@@ -75,5 +71,5 @@ fn device_scope(
             restarts: false,
             member: device.entry.node.filter(takes_down),
         });
-    JobPermitsAndDeviceAction { aim, ..JobPermitsAndDeviceAction::default() }
+    JobPermitScope { aim, ..JobPermitScope::default() }
 }

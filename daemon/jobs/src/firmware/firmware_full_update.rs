@@ -4,7 +4,7 @@
 use super::out_of_service;
 use super::plan_rows::FirmwarePlanRow;
 use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
-use crate::devices::action::device_handle::DeviceActionContext;
+use crate::devices::action::action_context::DeviceActionContext;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{Job, JobError, Run};
@@ -172,11 +172,13 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         child_options.charged_permit = child_options.charged_permit.or(target_result.permit);
         results.push((&row.target, target_result));
     }
-    job_result(&results)
+    combine_target_results(&results)
 }
 
 /// Derives the job's outcome and output from the results of its targets.
-fn job_result(results: &[(&String, FirmwareTargetFlashResult)]) -> Result<Value, JobError> {
+fn combine_target_results(
+    results: &[(&String, FirmwareTargetFlashResult)],
+) -> Result<Value, JobError> {
     let output = Value::from_iter(results.iter().map(|(target, end)| (*target, json!(end))));
     let Some((target, first)) = results.iter().find(|(_, end)| !end.is_up_to_date()) else {
         return Ok(output);

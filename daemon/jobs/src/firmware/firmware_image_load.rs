@@ -3,7 +3,7 @@
 //! The job holds no lock while it reads the files. If other images were added meanwhile, the job
 //! function is rerun with its memoized results, so two loads of one package create only one image.
 
-use super::{catalog_selection, image_and_plan_lookup, image_replicas, update_options};
+use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, update_options};
 use crate::devices::{probe_requests, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareImagesByName, STRING_FIELDS, images_from_config,
 };
-use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
+use tiebeam_devices::firmware::image_description_parser::normalise_list_fields;
 use tiebeam_devices::firmware::image_store_protocol::{
     DryRunFirmwarePackage, FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
 };
@@ -91,7 +91,7 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
         images_from_config(&state.config).into_values().filter_map(|image| image.catalog);
     let mut load = FirmwareImportRequest {
         from: from.to_owned(),
-        bare: parse_bare_file_params(params)?,
+        bare: parse_raw_image_params(params)?,
         sha256: parse_sha256(state, params)?,
         known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
         ..FirmwareImportRequest::default()
@@ -149,7 +149,7 @@ fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcErr
     Ok(Some(hex.to_owned()))
 }
 
-fn parse_bare_file_params(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
+fn parse_raw_image_params(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
     let (name, mut fields) =
         match (params.get("image").and_then(Value::as_str), params.get("fields")) {
             (None, None) => return Ok(None),
@@ -201,7 +201,8 @@ async fn import_and_replicate(run: &Run) -> Result<FirmwareImportResult, JobErro
         if run.state().feature_level < feature_level::MAKERS {
             return Err(RpcError::not_in_this_version("from").into());
         }
-        load.selection = Some(Box::pin(catalog_selection::build_package_selection(run)).await?);
+        load.selection =
+            Some(Box::pin(dell_catalog_selection::build_package_selection(run)).await?);
         loaded = import_on_any_node(run, &load).await?;
     }
     for (name, fields) in loaded.images.iter().filter(|_| !run.is_action_dry_run()) {
@@ -243,7 +244,7 @@ fn find_duplicate_image<'a>(
     }
     // A package may list the same file once for each of several firmware targets.
     let same = stored.iter().filter(|(other_name, other)| {
-        has_file(other) && (*other_name == name || !other.fits.differs_by_model_alone(&image.fits))
+        has_file(other) && (*other_name == name || !other.fits.shares_id_across_models(&image.fits))
     });
     let twin = || {
         stored

@@ -10,7 +10,7 @@ use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::firmware::image::{FirmwareImageMetadata, STRING_FIELDS};
-use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
+use tiebeam_devices::firmware::image_description_parser::normalise_list_fields;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {

@@ -2,7 +2,7 @@
 
 use super::update_options::{self, ACT_PARAMS, DEVICE};
 use super::{firmware_flash, flash};
-use crate::devices::action::device_handle::{
+use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::{check_device_not_held, decline_if};

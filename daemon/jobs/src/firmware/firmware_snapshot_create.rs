@@ -12,8 +12,8 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::images_from_config;
-use tiebeam_devices::firmware::image_selection::ImageSelector;
-use tiebeam_devices::firmware::version_ordering::is_not_installed;
+use tiebeam_devices::firmware::image_selection::FirmwareImageSelector;
+use tiebeam_devices::firmware::version_ordering::means_no_firmware_installed;
 use tiebeam_devices::hostlist;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::time::Time;
@@ -52,7 +52,7 @@ pub(crate) static JOB: Job = Job {
             ))
         },
         state_check: shared_params::check_device_selectors,
-        targets: crate::devices::shared_params::device_targets_or_all,
+        targets: crate::devices::shared_params::resolve_targets_default_all,
         ..update_options::ACT
     },
     run: |run| Box::pin(firmware_snapshot_create(run)),
@@ -83,8 +83,10 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
             unread.push(device);
             continue;
         };
-        for item in status.firmware.items.iter().filter(|item| !is_not_installed(&item.version)) {
-            let image = ImageSelector { images: &images, system: &status.system, item }
+        for item in
+            status.firmware.items.iter().filter(|item| !means_no_firmware_installed(&item.version))
+        {
+            let image = FirmwareImageSelector { images: &images, system: &status.system, item }
                 .image_for_version(&item.version);
             all.push((
                 device,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::{
-    FirmwareSelectionOptions, ImageSelector, ImageVersusRunningVersion,
+    FirmwareImageSelector, FirmwareSelectionOptions, ImageVersusRunningVersion,
 };
 use tiebeam_proto::Kind;
 
@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
         groups: access_rights::VIEWER_GROUPS,
         state_check: shared_params::check_device_selectors,
-        scope: Some(access_rights::read_only_permit_scope),
+        scope: Some(access_rights::permits_for_read_job),
         ..update_options::ACT
     },
     run: |run| Box::pin(firmware_status(run)),
@@ -44,7 +44,7 @@ struct FirmwareStatusRow<'a> {
 }
 
 async fn firmware_status(run: Run) -> Result<Value, JobError> {
-    let registry = access_rights::visible_registry(&run.state(), run.principal());
+    let registry = access_rights::visible_registry(&run.state(), run.caller_and_time());
     let devices = shared_params::selected_devices(&registry, run.params())?;
     let images = images_from_config(&run.state().config);
     let statuses = inventory::poll_fleet_firmware(&run, &registry, &devices).await?;
@@ -55,10 +55,16 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
         match status
             .as_ref()
             .map_err(String::clone)
-            .and_then(|status| Ok((&status.system, status.selected_items(run.params())?)))
+            .and_then(|status| Ok((&status.system, status.selected_firmware_items(run.params())?)))
         {
             Ok((system, items)) => all.extend(items.into_iter().map(|item| {
-                (name, build_status_row(ImageSelector { images: &images, system, item }, &request))
+                (
+                    name,
+                    build_status_row(
+                        FirmwareImageSelector { images: &images, system, item },
+                        &request,
+                    ),
+                )
             })),
             Err(why) => all.push((
                 name,
@@ -74,7 +80,7 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
 }
 
 fn build_status_row<'a>(
-    choice: ImageSelector<'a>,
+    choice: FirmwareImageSelector<'a>,
     request: &FirmwareSelectionOptions,
 ) -> FirmwareStatusRow<'a> {
     let row = FirmwareStatusRow {

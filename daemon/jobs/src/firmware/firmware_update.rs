@@ -5,14 +5,14 @@ use super::plan_rows::FirmwareUpdateReport;
 use super::update_options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
 use super::{plan_rows, preconditions, rollout, update_planner};
 use crate::devices::access_rights::{self, CallerDevicePermits};
-use crate::devices::action::device_handle::{
+use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::device_action::JobPermitsAndDeviceAction;
+use tiebeam_core::device_action::JobPermitScope;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, saved_plans};
@@ -74,8 +74,7 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn =
-                is_flash_rather_than_plan(params) && !shared_params::bool_param(params, "beside");
+            let takes_turn = applies_plan(params) && !shared_params::bool_param(params, "beside");
             Vec::from_iter(takes_turn.then(|| JobPathLock::write("firmware/update")))
         },
         precheck: check_param_combination,
@@ -88,7 +87,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_update(run)),
 };
 
-fn is_flash_rather_than_plan(params: &Params) -> bool {
+fn applies_plan(params: &Params) -> bool {
     params.contains_key("plan") || shared_params::bool_param(params, "unseen")
 }
 
@@ -103,9 +102,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
             }
-            true if !is_flash_rather_than_plan(params) => {
-                "this call only plans; give this with `plan`"
-            }
+            true if !applies_plan(params) => "this call only plans; give this with `plan`",
             _ => continue,
         };
         return Err(RpcError::invalid(name, why));
@@ -151,7 +148,7 @@ fn permit_scope_for_call(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
-) -> JobPermitsAndDeviceAction {
+) -> JobPermitScope {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
@@ -161,11 +158,11 @@ fn permit_scope_for_call(
     } else {
         Vec::new()
     };
-    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
+    JobPermitScope { permits, ..JobPermitScope::default() }
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
-    if !is_flash_rather_than_plan(run.params()) || run.is_action_dry_run() {
+    if !applies_plan(run.params()) || run.is_action_dry_run() {
         return Ok(json!(match run.str_param("plan") {
             Some(id) =>
                 FirmwareUpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),
@@ -236,7 +233,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
 async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params), JobError> {
     let state = run.state();
     let record = image_and_plan_lookup::find_plan_record(run, id)
-        .filter(|plan| run.caller_as_viewer().can_see_job(&plan.user, &plan.job));
+        .filter(|plan| run.caller_job_visibility().can_see_job(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);

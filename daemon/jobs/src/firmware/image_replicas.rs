@@ -19,7 +19,7 @@ pub async fn send_image_store_request<T: DeserializeOwned>(
     node: u32,
     request: FirmwareImageStoreRequest,
 ) -> Result<T, String> {
-    serde_json::from_value(run.device_requests().image_request(node, request).await?)
+    serde_json::from_value(run.probe_and_image_access().call_image_store(node, request).await?)
         .map_err(|error| error.to_string())
 }
 

@@ -1,7 +1,7 @@
 //! Polls firmware inventories from BMCs: for one machine during its update, or for many machines at
 //! once.
 
-use crate::devices::action::device_handle::DeviceActionContext;
+use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
-    BmcFirmwareInventory, FirmwareItem, FirmwarePollDepth,
+    BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
 };
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{
@@ -60,7 +60,10 @@ impl BmcSystemAndFirmware {
 
     /// Returns the firmware items that the parameter `targets` selects, or the reason why there are
     /// none.
-    pub fn selected_items(&self, params: &Params) -> Result<Vec<&FirmwareItem>, String> {
+    pub fn selected_firmware_items(
+        &self,
+        params: &Params,
+    ) -> Result<Vec<&FirmwareInventoryItem>, String> {
         let wanted = shared_params::string_list_param(params, "targets");
         let all = &self.firmware.items;
         let items = Vec::from_iter(

@@ -2,11 +2,11 @@
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
 use super::plan_rows::FirmwarePlanRow;
-use super::poll_count_timeout::PollTimer;
+use super::poll_timer::PollTimer;
 use super::update_options::ACT_PARAMS;
 use super::{flash, preconditions};
 use crate::JobError;
-use crate::devices::action::device_handle::{
+use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::decline_if;
@@ -42,12 +42,13 @@ pub async fn enter_maintenance(
             .is_some_and(|image| !image.needs_evacuation())
     };
     let evacuates = !rows.iter().all(stays_in_service);
-    let hold: DeviceHold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
+    let hold: DeviceHold =
+        machine.memoize("hold", check_and_build_hold(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
     let claim = ChildJobRequest::for_config_write("device_claim", params, child_options);
     machine.memoize("held", machine.run.run_required_child(claim)).await?;
     if !evacuates {
-        return machine.memoize("out", async { ensure_update_active(machine) }).await;
+        return machine.memoize("out", async { ensure_update_not_stopped(machine) }).await;
     }
     if hold.undo.contains(&EvacuationStep::Scheduler) {
         let DeviceRequestResult { sent, message: said, .. } =
@@ -62,7 +63,7 @@ pub async fn enter_maintenance(
             .memoize(
                 "drained",
                 slurm_drain::wait_until_drained(machine, machine.now_s(), &|| {
-                    ensure_update_active(machine)
+                    ensure_update_not_stopped(machine)
                 }),
             )
             .await?;
@@ -75,14 +76,14 @@ pub async fn enter_maintenance(
         .memoize("out", async {
             wait_for_vm_evacuation(machine, &vcenter_message)
                 .await
-                .and(ensure_update_active(machine))
+                .and(ensure_update_not_stopped(machine))
         })
         .await
 }
 
 /// Fails if this job or its parent `firmware_update` job was stopped. A child job may outlive its
 /// parent only once flashing has begun.
-fn ensure_update_active(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+fn ensure_update_not_stopped(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     match machine.run.world().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
         false => machine.ensure_not_stopped(),
@@ -91,7 +92,7 @@ fn ensure_update_active(machine: &DeviceActionContext<'_>) -> Result<(), JobErro
 
 /// Checks the preconditions and builds the device's hold (reservation), which lists the steps to
 /// undo after the update.
-async fn prepare_hold(
+async fn check_and_build_hold(
     machine: &DeviceActionContext<'_>,
     evacuates: bool,
 ) -> Result<DeviceHold, JobError> {
@@ -104,10 +105,10 @@ async fn prepare_hold(
         run.caller(),
     ))?;
     while let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
-        decline_if(wait.has_lasted_polls(STALL_POLLS).then(|| why.clone()))?;
+        decline_if(wait.has_elapsed_poll_intervals(STALL_POLLS).then(|| why.clone()))?;
         wait.report_and_sleep(0, &format!("{}: {why}", machine.name()))
             .await
-            .and(ensure_update_active(machine))?;
+            .and(ensure_update_not_stopped(machine))?;
     }
     decline_if(preconditions::shared_bmc_refusal_reason(machine))?;
     decline_if(preconditions::bmc_refusal_reason(
@@ -115,7 +116,7 @@ async fn prepare_hold(
         run.params(),
     ))?;
     let majority = quorum_guard::confirm_quorum_survives(machine).await;
-    ensure_update_active(machine).and(majority)?;
+    ensure_update_not_stopped(machine).and(majority)?;
     quorum_guard::step_down_if_affected(machine).await?;
     let mut undo = BTreeSet::new();
     if evacuates
@@ -209,12 +210,12 @@ async fn wait_for_vm_evacuation(
             Err(failure) => failure.why,
         };
         decline_if(
-            wait.has_lasted_polls(STALL_POLLS)
+            wait.has_elapsed_poll_intervals(STALL_POLLS)
                 .then(|| format!("no maintenance mode: {state}. {vcenter_message}")),
         )?;
         wait.report_and_sleep(0, &format!("{}: {state}", machine.name()))
             .await
-            .and(ensure_update_active(machine))?;
+            .and(ensure_update_not_stopped(machine))?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! each image.
 
 use super::inventory::BmcSystemAndFirmware;
-use crate::devices::action::device_handle::DeviceActionContext;
+use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde_json::Value;

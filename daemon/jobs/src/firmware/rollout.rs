@@ -5,7 +5,7 @@ use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, Firmware
 use super::shared_bmc;
 use super::update_options::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
-use crate::devices::action::device_handle::DeviceActionContext;
+use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
 use crate::devices::action::slurm_drain;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
@@ -32,7 +32,7 @@ const TICK_MS: u64 = 250;
 /// The result of one machine's update. The parent job stores this copy, because the history may
 /// prune the child job's record.
 #[derive(Default, Serialize, Deserialize)]
-struct MachineUpdateResult {
+struct MachineFirmwareUpdateResult {
     /// `None` while the child job runs.
     outcome: Option<Outcome>,
     why: Option<String>,
@@ -42,7 +42,7 @@ struct MachineUpdateResult {
     held: Option<String>,
 }
 
-impl MachineUpdateResult {
+impl MachineFirmwareUpdateResult {
     fn has_failed(&self) -> bool {
         self.held.is_some()
             || self.outcome.is_some_and(|end| !matches!(end, Outcome::Ok | Outcome::Declined))
@@ -61,7 +61,7 @@ struct FirmwareRollout<'a> {
     term: u64,
 }
 
-type FirmwareResultsByMachine = BTreeMap<String, MachineUpdateResult>;
+type FirmwareResultsByMachine = BTreeMap<String, MachineFirmwareUpdateResult>;
 
 /// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
 /// Returns `None` if the caller needs no permit.
@@ -70,7 +70,7 @@ pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
         Some(run.world().latest_state()).filter(|state| !state.may_issue_permits(run.caller()))?;
     let rights = CallerDevicePermits::for_caller(
         &state,
-        run.principal(),
+        run.caller_and_time(),
         &DeviceRegistry::from_config(&state.config),
     );
     Some(rights.covering_permits(("firmware_update", ""), devices))
@@ -165,11 +165,12 @@ impl FirmwareRollout<'_> {
             while live.len() < at_once
                 && (failures as i64) < failures_max
                 && self.run.stop_reason().is_none()
-                && let Some(at) =
-                    new.iter().rposition(|name| !self.must_wait_for_bmc(name, names, outcomes))
+                && let Some(at) = new
+                    .iter()
+                    .rposition(|name| !self.awaits_shared_bmc_update(name, names, outcomes))
             {
                 let name = new.remove(at);
-                match self.bmc_failure_result(name, outcomes) {
+                match self.decline_if_shared_bmc_failed(name, outcomes) {
                     Some(end) => outcomes.extend([(name.clone(), end)]),
                     None => live.push(self.update_machine(name)),
                 }
@@ -188,7 +189,7 @@ impl FirmwareRollout<'_> {
     }
 
     /// Whether a blade must wait until another machine in `group` has updated their shared BMC.
-    fn must_wait_for_bmc(
+    fn awaits_shared_bmc_update(
         &self,
         name: &str,
         group: &[String],
@@ -200,11 +201,11 @@ impl FirmwareRollout<'_> {
     }
 
     /// Returns a declined result for a blade if the update of its shared BMC did not succeed.
-    fn bmc_failure_result(
+    fn decline_if_shared_bmc_failed(
         &self,
         name: &str,
         outcomes: &FirmwareResultsByMachine,
-    ) -> Option<MachineUpdateResult> {
+    ) -> Option<MachineFirmwareUpdateResult> {
         let other = self.bmc_updaters.get(name)?;
         let targets = &outcomes.get(other)?.targets;
         let is_updated = |row: &FirmwarePlanRow| {
@@ -212,10 +213,10 @@ impl FirmwareRollout<'_> {
                 .is_some_and(FirmwareTargetOutcome::is_up_to_date)
         };
         (!self.rows[other].iter().filter(|row| shared_bmc::updates_shared_bmc(row)).all(is_updated))
-            .then(|| MachineUpdateResult {
+            .then(|| MachineFirmwareUpdateResult {
                 outcome: Some(Outcome::Declined),
                 why: Some("the update of its BMC did not end well".to_owned()),
-                ..MachineUpdateResult::default()
+                ..MachineFirmwareUpdateResult::default()
             })
     }
 
@@ -273,12 +274,12 @@ impl FirmwareRollout<'_> {
     async fn update_machine(
         &self,
         name: &String,
-    ) -> Result<(String, MachineUpdateResult), JobError> {
+    ) -> Result<(String, MachineFirmwareUpdateResult), JobError> {
         let end = async {
             self.run.world().record_value(&format!("begun {name}"), Value::Null).await?;
             let was_drained = self.was_drained_externally(name).await?;
             let end = match self.run.world().run_child(self.build_child_job(name)).await {
-                Ok(record) => MachineUpdateResult {
+                Ok(record) => MachineFirmwareUpdateResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
@@ -287,10 +288,10 @@ impl FirmwareRollout<'_> {
                         held => held,
                     },
                 },
-                Err(error) => MachineUpdateResult {
+                Err(error) => MachineFirmwareUpdateResult {
                     outcome: Some(error.outcome()),
                     why: Some(error.to_string()),
-                    ..MachineUpdateResult::default()
+                    ..MachineFirmwareUpdateResult::default()
                 },
             };
             self.check_term_unchanged()?;

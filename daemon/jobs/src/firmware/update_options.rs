@@ -97,7 +97,7 @@ pub const ACT: JobDeclaration = JobDeclaration {
     group: "firmware",
     since_level: feature_level::FIRMWARE,
     is_patient: true,
-    targets: crate::devices::shared_params::device_targets,
+    targets: crate::devices::shared_params::resolve_job_targets,
     ..JobDeclaration::ACT
 };
 

@@ -17,7 +17,7 @@ use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::{
     FirmwareComponentKind, FirmwareImageMetadata, FirmwareImagesByName, images_from_config,
 };
-use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
+use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -34,7 +34,7 @@ type FirmwareSnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let state = run.state();
     let params = run.params();
-    let registry = access_rights::visible_registry(&state, run.principal());
+    let registry = access_rights::visible_registry(&state, run.caller_and_time());
     let images = images_from_config(&state.config);
     let snapshot = run.param("snapshot").map(|_| snapshot_versions(run)).transpose()?;
     let mut devices = shared_params::selected_devices(&registry, params)?;
@@ -73,8 +73,8 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         all.insert(name.clone(), rows);
     }
     check_image_files(run, &images, &mut all).await?;
-    warn_of_bmc_risks(run, &devices, &statuses, &all);
-    warn_missing_restart(run, &images, &devices, &statuses, &all);
+    warn_of_skew_and_repin(run, &devices, &statuses, &all);
+    warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
 }
@@ -108,8 +108,8 @@ fn plan_device_rows(
 ) -> Result<Vec<FirmwarePlanRow>, String> {
     let request = update_options::image_selection_options(run.params());
     let mut rows = Vec::new();
-    for item in polled.selected_items(run.params())? {
-        let choice = ImageSelector { images, system: &polled.system, item };
+    for item in polled.selected_firmware_items(run.params())? {
+        let choice = FirmwareImageSelector { images, system: &polled.system, item };
         let mut row = FirmwarePlanRow {
             target: item.target.clone(),
             from: Some(item.version.clone()),
@@ -150,7 +150,7 @@ fn plan_device_rows(
 
 fn choose_row_image(
     row: &mut FirmwarePlanRow,
-    choice: ImageSelector<'_>,
+    choice: FirmwareImageSelector<'_>,
     request: &FirmwareSelectionOptions,
 ) {
     let ((name, image), note) = match choice.select_image(request) {
@@ -166,7 +166,7 @@ fn choose_row_image(
         Some(why) => row.set_result(FirmwareTargetOutcome::Declined, Some(&why)),
         None => row.set_result(
             FirmwareTargetOutcome::Ready,
-            note.or(choice.rollback_note(image)).as_deref(),
+            note.or(choice.bmc_only_rollback_note(image)).as_deref(),
         ),
     }
 }
@@ -200,7 +200,7 @@ pub async fn check_image_files(
     Ok(())
 }
 
-fn warn_of_bmc_risks(
+fn warn_of_skew_and_repin(
     run: &Run,
     devices: &[Device],
     statuses: &[Result<BmcSystemAndFirmware, String>],
@@ -231,7 +231,7 @@ fn warn_of_bmc_risks(
 
 /// Warns about images that declare no host restart, although the BMC applies them only at a
 /// restart.
-fn warn_missing_restart(
+fn warn_of_undeclared_restarts(
     run: &Run,
     images: &FirmwareImagesByName,
     devices: &[Device],

@@ -60,7 +60,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let devices = shared_params::selected_devices(&registry, &Params::new())?;
     let mut tally = DeviceResultSummary::default();
     let matches =
-        Vec::from_iter(found.hosts.iter().map(|host| matching_devices(&devices, &host.is)));
+        Vec::from_iter(found.hosts.iter().map(|host| devices_matching_host(&devices, &host.is)));
     for (host, own) in found.hosts.iter().zip(&matches) {
         match own[..] {
             [] => tally.add_device("unknown", &host.name),
@@ -91,7 +91,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     Ok(tally.to_job_output())
 }
 
-fn matching_devices<'a>(devices: &'a [Device], host: &HardwareIdentity) -> Vec<&'a str> {
+fn devices_matching_host<'a>(devices: &'a [Device], host: &HardwareIdentity) -> Vec<&'a str> {
     let by = |fact: fn(&HardwareIdentity) -> Option<&String>| {
         let is_same = |one: &&Device| {
             fact(&one.entry.is).zip(fact(host)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))

@@ -1,8 +1,10 @@
 //! Builds the `what_happened` report for a config path: the jobs that wrote its current and its
 //! previous value.
 
-use super::reader::{ConfigChangeQuery, HistoryScanCoverage, RecordQuery, ScannedHistoryRecord};
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::reader::{
+    ConfigChangeQuery, HistoryRecordQuery, HistoryScanCoverage, ScannedHistoryRecord,
+};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
@@ -17,7 +19,7 @@ const DIFFERS_AT: &str = "; it differs at ";
 
 /// The changes of a path, newest first.
 struct ConfigPathChangeCollector<'a> {
-    question: &'a TimelineRequest<'a>,
+    question: &'a WhatHappenedContext<'a>,
     path: ConfigPath,
     /// The last job that changed the path. Of that job's changes, this copy holds only the first
     /// one under the path.
@@ -30,7 +32,7 @@ struct ConfigPathChangeCollector<'a> {
 }
 
 pub(super) fn build_path_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     path: &ConfigPath,
 ) -> Result<TimelineReport, JobError> {
     let mut query = ConfigChangeQuery {
@@ -44,7 +46,8 @@ pub(super) fn build_path_timeline(
     let (mut changes, mut coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
     // If the authors were not found, the value may have been written before the requested period.
     // Scan again without a start time.
-    if question.viewer.sees_all && !changes.has_found_authors() && query.since.take().is_some() {
+    if question.viewer.sees_all && !changes.has_found_last_writers() && query.since.take().is_some()
+    {
         (changes, coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
     }
     let mut sentences = Vec::new();
@@ -66,7 +69,7 @@ pub(super) fn build_path_timeline(
 
 impl<'a> ConfigPathChangeCollector<'a> {
     fn scan_history(
-        question: &'a TimelineRequest<'a>,
+        question: &'a WhatHappenedContext<'a>,
         query: &ConfigChangeQuery,
     ) -> Result<(ConfigPathChangeCollector<'a>, HistoryScanCoverage), JobError> {
         let path = query.path.clone();
@@ -86,7 +89,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
 
     /// Whether the scan has found the jobs that wrote the current and the previous value. A newly
     /// created value has no previous value.
-    fn has_found_authors(&self) -> bool {
+    fn has_found_last_writers(&self) -> bool {
         let is_new = self.last.as_ref().is_some_and(|last| last.change[0].old.is_none());
         is_new || self.previous.is_some()
     }
@@ -98,9 +101,9 @@ impl<'a> ConfigPathChangeCollector<'a> {
         if record.change.is_empty() || is_later {
             return ControlFlow::Continue(());
         }
-        self.track_author(&record);
+        self.track_last_writers(&record);
         if Some(record.at()) < self.question.since {
-            if self.has_found_authors() {
+            if self.has_found_last_writers() {
                 return ControlFlow::Break(());
             }
         } else if self.listed.len() < self.question.limit {
@@ -112,7 +115,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
         ControlFlow::Continue(())
     }
 
-    fn track_author(&mut self, record: &Seen) {
+    fn track_last_writers(&mut self, record: &Seen) {
         let Some(last) = &self.last else {
             self.last = Some(Seen { change: record.change[..1].to_vec(), ..record.clone() });
             return;
@@ -131,7 +134,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
     ) -> Result<Vec<String>, JobError> {
         let question = self.question;
         let Some(last) = &self.last else {
-            return Ok(vec![describe_unchanged(question, path, coverage)]);
+            return Ok(vec![describe_unchanged_path(question, path, coverage)]);
         };
         let config = match last.result.result_revision.filter(|_| question.until.is_some()) {
             Some(revision) => question.run.history().config_at_revision(revision)?,
@@ -143,8 +146,8 @@ impl<'a> ConfigPathChangeCollector<'a> {
     }
 }
 
-fn describe_unchanged(
-    question: &TimelineRequest<'_>,
+fn describe_unchanged_path(
+    question: &WhatHappenedContext<'_>,
     path: &ConfigPath,
     coverage: HistoryScanCoverage,
 ) -> String {
@@ -157,13 +160,17 @@ fn describe_unchanged(
 }
 
 fn describe_manual_edits(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     path: &ConfigPath,
 ) -> Result<Vec<String>, JobError> {
     let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));
     let until = question.until;
-    let query =
-        RecordQuery { since: Some(since), until, events: &["hand_edit"], ..RecordQuery::default() };
+    let query = HistoryRecordQuery {
+        since: Some(since),
+        until,
+        events: &["hand_edit"],
+        ..HistoryRecordQuery::default()
+    };
     let is_about_path = |record: &Seen| {
         let paths = record.text.as_deref().and_then(|text| text.split_once(DIFFERS_AT));
         let paths = paths.into_iter().flat_map(|(_, paths)| paths.split(", "));

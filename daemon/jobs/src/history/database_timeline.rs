@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a database: its failover events and its jobs.
 
-use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::reader::RecordQuery;
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::reader::HistoryRecordQuery;
+use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use tiebeam_proto::timeline::Seen;
 
@@ -19,7 +19,7 @@ pub(super) fn is_job_on_database(record: &Seen, database: &str) -> bool {
 }
 
 /// Whether the caller may run the jobs on databases, and so may see their events.
-pub(super) fn may_see_events(question: &TimelineRequest<'_>) -> bool {
+pub(super) fn may_see_events(question: &WhatHappenedContext<'_>) -> bool {
     crate::find_job("db_info").is_some_and(|job| {
         let rights = crate::declared_rights(&job.declaration, question.run.params());
         question.state.authorize(question.run.caller(), &rights).is_ok()
@@ -27,7 +27,7 @@ pub(super) fn may_see_events(question: &TimelineRequest<'_>) -> bool {
 }
 
 pub(super) fn build_database_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     database: &str,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
@@ -40,7 +40,8 @@ pub(super) fn build_database_timeline(
         TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
             .answer;
     let events = &[PRIMARY_EVENT];
-    let query = RecordQuery { until: question.until, events, ..RecordQuery::default() };
+    let query =
+        HistoryRecordQuery { until: question.until, events, ..HistoryRecordQuery::default() };
     let newest = question.newest_records(query, 1, |seen| is_event_of_database(seen, database))?;
     let describe = |(_, event): &(u64, Seen)| {
         let text = event.text.as_deref().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Builds the `what_happened` report for a bucket, or for a folder or file in it.
 
-use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use tiebeam_core::bucket_files::bucket_of;
 use tiebeam_proto::timeline::Seen;
@@ -22,7 +22,7 @@ pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
 }
 
 pub(super) fn build_file_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     path: &str,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {

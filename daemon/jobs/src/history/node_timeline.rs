@@ -1,9 +1,9 @@
 //! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
 //! that failed on it.
 
-use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::reader::{HistoryScanCoverage, RecordQuery};
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::reader::{HistoryRecordQuery, HistoryScanCoverage};
+use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::time::Time;
@@ -17,7 +17,7 @@ const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "remo
 const RUNNING_MAX: usize = 10;
 
 pub(super) fn build_node_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     node: u32,
 ) -> Result<TimelineReport, JobError> {
     let mut failed = 0;
@@ -37,7 +37,7 @@ pub(super) fn build_node_timeline(
     }
     let departure = offline_event_before(question, node, Some(question.start_time()))?;
     placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
-    placed.extend(jobs_at_last_outage(question, node, &placed)?);
+    placed.extend(jobs_running_at_outage(question, node, &placed)?);
     answer.sentences = incidents_of_node(node, &placed, &question.names);
     if !outages(&placed).iter().any(|outage| outage.node == node) {
         answer.sentences.insert(0, describe_no_outage(question, node, answer.coverage));
@@ -58,11 +58,15 @@ fn involves_node(record: &Seen, node: u32) -> bool {
 
 /// The event that took the node offline, if the node was still offline at `time`.
 pub(super) fn offline_event_before(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     node: u32,
     time: Option<Time>,
 ) -> Result<Option<Placed>, JobError> {
-    let query = RecordQuery { until: time, events: PRESENCE_EVENTS, ..RecordQuery::default() };
+    let query = HistoryRecordQuery {
+        until: time,
+        events: PRESENCE_EVENTS,
+        ..HistoryRecordQuery::default()
+    };
     let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
     // Sort by time instead of history order, because a node records its stop only after its next
     // start.
@@ -73,8 +77,8 @@ pub(super) fn offline_event_before(
     Ok(in_order(left.into_iter().collect(), 0).pop())
 }
 
-fn jobs_at_last_outage(
-    question: &TimelineRequest<'_>,
+fn jobs_running_at_outage(
+    question: &WhatHappenedContext<'_>,
     node: u32,
     placed: &[Placed],
 ) -> Result<Vec<Placed>, JobError> {
@@ -87,13 +91,17 @@ fn jobs_at_last_outage(
         })
     };
     let since = Some(begin.max(question.start_time()));
-    let query =
-        RecordQuery { since, until: question.until, node: Some(node), ..RecordQuery::default() };
+    let query = HistoryRecordQuery {
+        since,
+        until: question.until,
+        node: Some(node),
+        ..HistoryRecordQuery::default()
+    };
     Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
 }
 
 fn describe_no_outage(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     node: u32,
     coverage: HistoryScanCoverage,
 ) -> String {

@@ -31,7 +31,7 @@ pub struct ScannedHistoryRecord<'a> {
 /// A query for the records of a period. The bounds are approximate, so the caller must filter by
 /// time again.
 #[derive(Clone, Debug, Default)]
-pub struct RecordQuery {
+pub struct HistoryRecordQuery {
     /// The start of the period, after correcting for errors of the master's clock.
     pub since: Option<Time>,
     /// The end of the period.
@@ -107,7 +107,7 @@ pub trait HistoryReader {
     /// Visits the records of a period, from the most recently appended to the oldest.
     fn scan_records(
         &self,
-        query: &RecordQuery,
+        query: &HistoryRecordQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError>;
 

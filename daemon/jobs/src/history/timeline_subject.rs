@@ -2,9 +2,9 @@
 
 use super::database_timeline::is_job_on_database;
 use super::file_timeline::is_job_on_file;
-use super::reader::RecordQuery;
+use super::reader::HistoryRecordQuery;
 use super::user_timeline;
-use super::what_happened_context::TimelineRequest;
+use super::what_happened_context::WhatHappenedContext;
 use crate::JobError;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::path_lock::JobPathLock;
@@ -27,7 +27,7 @@ pub(super) enum TimelineSubject {
 }
 
 impl TimelineSubject {
-    pub fn from_params(question: &TimelineRequest<'_>) -> Result<TimelineSubject, JobError> {
+    pub fn from_params(question: &WhatHappenedContext<'_>) -> Result<TimelineSubject, JobError> {
         let Some(text) = question.run.str_param("about") else {
             return Ok(TimelineSubject::Everything);
         };
@@ -54,7 +54,7 @@ impl TimelineSubject {
     }
 
     fn infer_from_name(
-        question: &TimelineRequest<'_>,
+        question: &WhatHappenedContext<'_>,
         text: &str,
     ) -> Result<TimelineSubject, JobError> {
         let state = &question.state;
@@ -121,7 +121,7 @@ impl TimelineSubject {
 }
 
 /// Resolves a node's name or id. The id of a former node is accepted too.
-fn resolve_node(question: &TimelineRequest<'_>, name: &str) -> Option<u32> {
+fn resolve_node(question: &WhatHappenedContext<'_>, name: &str) -> Option<u32> {
     let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
     let has_joined = |node: &u32| {
         question.names.contains_key(node) || question.state.incarnations.contains_key(node)
@@ -133,9 +133,9 @@ fn parse_non_root_path(text: &str) -> Option<ConfigPath> {
     ConfigPath::parse(text).ok().filter(|path| !path.is_root())
 }
 
-fn is_former_user(question: &TimelineRequest<'_>, name: &str) -> Result<bool, JobError> {
+fn is_former_user(question: &WhatHappenedContext<'_>, name: &str) -> Result<bool, JobError> {
     for job in DELETING_JOBS {
-        let query = RecordQuery { name: Some(job), ..RecordQuery::default() };
+        let query = HistoryRecordQuery { name: Some(job), ..HistoryRecordQuery::default() };
         let changes_it = |record: &Seen| !user_timeline::account_changes(record, name).is_empty();
         if !question.newest_records(query, 1, changes_it)?.is_empty() {
             return Ok(true);

@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
 //! to their account.
 
-use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
@@ -18,7 +18,7 @@ pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
 }
 
 pub(super) fn build_user_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     user: &str,
 ) -> Result<TimelineReport, JobError> {
     let mut changed = Vec::new();
@@ -30,20 +30,20 @@ pub(super) fn build_user_timeline(
         let attribution = || format!("at {} ({})", record.at(), author(record));
         if changes.iter().any(|change| is_account_deletion(change, user)) {
             let earlier = "Earlier rows are about that account.";
-            push_sentence_if_room(
+            push_sentence_below_limit(
                 &mut deleted,
                 format!("The account {user} was deleted {}. {earlier}", attribution()),
             );
         } else if !changes.is_empty() {
             let what = rows::changes(&changes);
-            push_sentence_if_room(
+            push_sentence_below_limit(
                 &mut changed,
                 format!("The account was changed {}: {what}.", attribution()),
             );
         }
         if is_cancelled {
             let job = record.job.as_deref().unwrap_or_default();
-            push_sentence_if_room(
+            push_sentence_below_limit(
                 &mut cancelled,
                 format!("{user} cancelled {job} ({}).", record.name),
             );
@@ -68,7 +68,7 @@ fn is_account_deletion(change: &Change, user: &str) -> bool {
     change.op == ChangeOp::Remove && change.path.strip_prefix("users/") == Some(user)
 }
 
-fn push_sentence_if_room(sentences: &mut Vec<String>, sentence: String) {
+fn push_sentence_below_limit(sentences: &mut Vec<String>, sentence: String) {
     if sentences.len() < NAMED_MAX {
         sentences.push(sentence);
     }

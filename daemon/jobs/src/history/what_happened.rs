@@ -1,9 +1,9 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
 use super::file_timeline;
-use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
+use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_subject::TimelineSubject;
-use super::what_happened_context::{TimelineReport, TimelineRequest};
+use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use super::{
     config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
     user_timeline,
@@ -67,9 +67,7 @@ pub(crate) static JOB: Job = Job {
         ..JobDeclaration::READ
     },
     run: |run| {
-        run.run_blocking_with_history(|run, history| {
-            what_happened(&TimelineRequest::new(run, history))
-        })
+        run.run_history_scan(|run, history| what_happened(&WhatHappenedContext::new(run, history)))
     },
 };
 
@@ -92,7 +90,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     check_param_range(params, "limit", 1..=1000)
 }
 
-fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
+fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> {
     if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
         return Err(JobError::Failed(format!(
             "`since` is in the future: it is {} now",
@@ -112,7 +110,7 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
         TimelineSubject::Database(name) => {
             let visible_database =
                 database_timeline::may_see_events(question).then(|| name.clone());
-            let question = TimelineRequest { visible_database, ..question.clone() };
+            let question = WhatHappenedContext { visible_database, ..question.clone() };
             database_timeline::build_database_timeline(&question, name, !live.is_empty())?
         }
         TimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
@@ -150,7 +148,7 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
 }
 
 fn build_cluster_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
     let TimelineScanResult { placed, mut answer } =
@@ -163,7 +161,7 @@ fn build_cluster_timeline(
 }
 
 fn build_device_timeline(
-    question: &TimelineRequest<'_>,
+    question: &WhatHappenedContext<'_>,
     device: &str,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {

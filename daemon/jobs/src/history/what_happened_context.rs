@@ -1,7 +1,7 @@
 //! The context of a `what_happened` call: the caller, the period, and access to the records.
 
 use super::database_timeline::is_event_of_database;
-use super::reader::{HistoryReader, HistoryScanCoverage, RecordQuery};
+use super::reader::{HistoryReader, HistoryRecordQuery, HistoryScanCoverage};
 use crate::{JobError, Run};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const DEFAULT_LIMIT: usize = 200;
 
 /// One call of `what_happened`.
 #[derive(Clone)]
-pub(super) struct TimelineRequest<'a> {
+pub(super) struct WhatHappenedContext<'a> {
     pub run: &'a Run,
     pub history: &'a dyn HistoryReader,
     pub state: Arc<State>,
@@ -46,16 +46,16 @@ pub(super) struct TimelineReport {
     pub coverage: HistoryScanCoverage,
 }
 
-impl<'a> TimelineRequest<'a> {
-    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> TimelineRequest<'a> {
+impl<'a> WhatHappenedContext<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> WhatHappenedContext<'a> {
         let time = |name: &str| run.str_param(name).and_then(Time::parse);
         let now = Time(run.clock().now().0 - run.clock().clock_error_us());
         let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
-        TimelineRequest {
+        WhatHappenedContext {
             run,
             history,
             state: run.state(),
-            viewer: run.caller_as_viewer(),
+            viewer: run.caller_job_visibility(),
             names: node_names(&run.state()),
             since: time("since"),
             until: time("until"),
@@ -86,14 +86,14 @@ impl<'a> TimelineRequest<'a> {
     /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.
     pub fn newest_records(
         &self,
-        query: RecordQuery,
+        query: HistoryRecordQuery,
         count: usize,
         predicate: impl Fn(&Seen) -> bool,
     ) -> Result<Vec<(u64, Seen)>, JobError> {
         let mut records = Vec::new();
         let event_types = query.events;
         self.history.scan_records(
-            &RecordQuery { owner: self.owner_filter(), ..query },
+            &HistoryRecordQuery { owner: self.owner_filter(), ..query },
             &mut |found| {
                 let record = Seen::read(found.canonical);
                 // Filter by event type again, because a history index in an older format does not

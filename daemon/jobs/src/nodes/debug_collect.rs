@@ -45,7 +45,9 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(1800),
         always_recorded: true,
         precheck: check_params,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(debug_collect(run)),
@@ -78,7 +80,7 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
             .and_then(|s| u64::try_from(s).ok())
             .unwrap_or(TIMEOUT_S),
     };
-    let found = run.cluster().collect_debug(request).await?;
+    let found = run.cluster().write_support_archive(request).await?;
     let why = |node: &u32| found.failed.iter().find(|(one, _)| one == node).map(|(_, why)| why);
     let results: Map<String, Value> = nodes
         .iter()

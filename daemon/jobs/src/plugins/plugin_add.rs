@@ -1,12 +1,12 @@
 //! `plugin_add`: installs an archive from the bucket `plugins`, or replaces an older version.
 
-use super::plugin_lookup::{self, schedules_of, users_by_node};
-use crate::app_section_writes::refuse_reserved_key;
-use crate::plugin_declarations::warn_of_template_writers;
+use super::plugin_list_and_info::{self, schedules_using_jobs, system_users_by_node};
+use crate::app_section_writes::refuse_sealed_secret_key;
+use crate::plugin_declarations::warn_if_plugin_feeds_template;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::bucket_files::{self, FileContent, PLUGIN_BUCKET};
+use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -26,12 +26,15 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"file": "disk-1.0.tar"}"#],
         locks: |_, _| vec![JobPathLock::write(SECTION)],
         state_check: |state, _, params| find_archive(state, params).map(drop),
-        ..plugin_lookup::READ
+        ..plugin_list_and_info::READ
     },
     run: |run| Box::pin(plugin_add(run)),
 };
 
-fn find_archive<'a>(state: &State, params: &'a Params) -> Result<(&'a str, FileContent), RpcError> {
+fn find_archive<'a>(
+    state: &State,
+    params: &'a Params,
+) -> Result<(&'a str, FileDigestAndSize), RpcError> {
     let file = params.get("file").and_then(Value::as_str).unwrap_or_default();
     let prefix = format!("{PLUGIN_BUCKET}/");
     let found = state.files.get(format!("{prefix}{file}").as_str());
@@ -42,7 +45,7 @@ fn find_archive<'a>(state: &State, params: &'a Params) -> Result<(&'a str, FileC
 }
 
 /// Warns of what would keep a job from being run.
-async fn warn_of_obstacles(run: &Run, manifest: &PluginManifest) {
+async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
     let state = run.state();
     for (name, job) in &manifest.jobs {
         let is_missing =
@@ -52,16 +55,21 @@ async fn warn_of_obstacles(run: &Run, manifest: &PluginManifest) {
         }
     }
     for (name, template) in tiebeam_core::templates::all_templates(&state.config) {
-        warn_of_template_writers(run, &manifest.name, manifest.jobs.iter(), (&name, &template));
+        warn_if_plugin_feeds_template(
+            run,
+            &manifest.name,
+            manifest.jobs.iter(),
+            (&name, &template),
+        );
     }
     let old = plugins::plugin_entry(&state.config, &manifest.name).map(|old| old.jobs);
     let is_dropped = |job: &str| {
         old.as_ref().is_some_and(|old| old.contains_key(job)) && !manifest.jobs.contains_key(job)
     };
-    for schedule in schedules_of(run, is_dropped) {
+    for schedule in schedules_using_jobs(run, is_dropped) {
         run.warn(format!("the schedule {schedule} will fail, because this version lacks its job"));
     }
-    for (node, user) in users_by_node(run, &manifest.name).await {
+    for (node, user) in system_users_by_node(run, &manifest.name).await {
         if let Err(why) = user {
             run.warn(format!("node {node} will not run it: {why}"));
         }
@@ -70,13 +78,13 @@ async fn warn_of_obstacles(run: &Run, manifest: &PluginManifest) {
 
 async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let (file, archive) = find_archive(&run.state(), run.params())?;
-    let manifest = run.world().files().read_plugin(archive).await?;
-    warn_of_obstacles(&run, &manifest).await;
+    let manifest = run.world().files().read_plugin_manifest(archive).await?;
+    warn_of_install_problems(&run, &manifest).await;
     let PluginManifest { name, version, jobs, .. } = manifest;
     let output = json!({"name": name, "version": version, "jobs": Vec::from_iter(jobs.keys())});
-    let FileContent { sha256, bytes } = archive;
+    let FileDigestAndSize { sha256, bytes } = archive;
     let entry = json!(PluginEntry { version, file: file.to_owned(), sha256, bytes, jobs });
-    refuse_reserved_key(&entry)?;
+    refuse_sealed_secret_key(&entry)?;
     run.set_config(&path(&[SECTION, &name]), entry)?;
     Ok(output)
 }

@@ -1,6 +1,6 @@
 //! `plugin_remove`: takes a plug-in's jobs out of the catalogue.
 
-use super::plugin_lookup::{self, installed_plugin, name_param, schedules_of};
+use super::plugin_list_and_info::{self, installed_plugin, name_param, schedules_using_jobs};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
@@ -17,14 +17,14 @@ pub(crate) static JOB: Job = Job {
         description: "It is declined while a schedule runs one of its jobs. Jobs that have begun \
             go on. The archive and the values below `app` stay.",
         locks: |_, _| vec![JobPathLock::write(SECTION)],
-        ..plugin_lookup::READ_ONE
+        ..plugin_list_and_info::READ_ONE
     },
     run: |run| Box::pin(async move { plugin_remove(&run) }),
 };
 
 fn plugin_remove(run: &Run) -> Result<Value, JobError> {
     let jobs = installed_plugin(&run.state(), run.params())?.jobs;
-    let schedules = schedules_of(run, |job| jobs.contains_key(job));
+    let schedules = schedules_using_jobs(run, |job| jobs.contains_key(job));
     if !schedules.is_empty() {
         let names = schedules.join(", ");
         return Err(JobError::Declined(format!("remove these schedules first: {names}")));

@@ -46,40 +46,40 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), RpcError> {
     let pattern = CronPattern::parse(pattern, UTC, &|_| None)?;
     match pattern.next_after(TRIAL_START) {
         Some(_) => Ok(()),
-        None => Err(invalid_pattern("no date fits this pattern")),
+        None => Err(invalid_pattern_error("no date fits this pattern")),
     }
 }
 
 /// Refuses the parser's extensions to crontab(5). With them, a pattern can name only times that a
 /// change to summer time skips, and the search for its next time then takes seconds.
-fn check_no_extension(pattern: &str) -> Result<(), RpcError> {
+fn reject_cron_extensions(pattern: &str) -> Result<(), RpcError> {
     let mut words = pattern.split(|letter: char| !letter.is_ascii_alphabetic());
     let is_extension =
         |word: &str| matches!(word.len(), 1 | 2 | 4) && word.contains(['L', 'l', 'W', 'w']);
     if pattern.contains(['+', '#']) || words.any(is_extension) {
-        return Err(invalid_pattern("`+`, `#`, `L` and `W` are not supported"));
+        return Err(invalid_pattern_error("`+`, `#`, `L` and `W` are not supported"));
     }
     Ok(())
 }
 
-fn invalid_pattern(why: impl std::fmt::Display) -> RpcError {
+fn invalid_pattern_error(why: impl std::fmt::Display) -> RpcError {
     RpcError::invalid(CRON.name, why).hint(CRON.about)
 }
 
 impl CronPattern {
     pub fn parse(pattern: &str, zone: &str, zones: ZoneLookup<'_>) -> Result<Self, RpcError> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(invalid_pattern(format!(
+            return Err(invalid_pattern_error(format!(
                 "a pattern has {PATTERN_BYTES_MAX} bytes at most"
             )));
         }
-        check_no_extension(pattern)?;
+        reject_cron_extensions(pattern)?;
         let parser = CronParser::builder()
             .seconds(Seconds::Optional)
             .year(Year::Disallowed)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
-        let cron = parser.parse(pattern).map_err(invalid_pattern)?;
+        let cron = parser.parse(pattern).map_err(invalid_pattern_error)?;
         let found = if zone == UTC { Some(TimeZone::UTC) } else { zones(zone) };
         let zone = found.ok_or_else(|| {
             RpcError::invalid(ZONE.name, format!("the master knows no time zone {:?}", shown(zone)))
@@ -90,19 +90,20 @@ impl CronPattern {
 
     /// The first due time after `time`.
     pub fn next_after(&self, time: Time) -> Option<Time> {
-        let next = self.cron.find_next_occurrence(&self.whole_second(time)?, false).ok()?;
+        let next =
+            self.cron.find_next_occurrence(&self.truncate_to_zoned_second(time)?, false).ok()?;
         Some(Time(next.timestamp().as_microsecond()))
     }
 
     /// The newest due time that is not after `time`.
-    pub fn newest_until(&self, time: Time) -> Option<Time> {
+    pub fn latest_at_or_before(&self, time: Time) -> Option<Time> {
         // An inclusive search would miss a time that was moved to the end of a gap.
-        let limit = self.whole_second(Time(time.0.saturating_add(1_000_000)))?;
+        let limit = self.truncate_to_zoned_second(Time(time.0.saturating_add(1_000_000)))?;
         let previous = self.cron.find_previous_occurrence(&limit, false).ok()?;
         Some(Time(previous.timestamp().as_microsecond()))
     }
 
-    fn whole_second(&self, time: Time) -> Option<ZonedDateTime> {
+    fn truncate_to_zoned_second(&self, time: Time) -> Option<ZonedDateTime> {
         Some(
             Timestamp::from_second(time.0.div_euclid(1_000_000))
                 .ok()?

@@ -1,6 +1,6 @@
 //! Decides which schedules are due. The daemon and the simulation only submit the runs.
 //!
-//! The result depends on State and the time alone. [`ScheduleTimer`] caches the next due times, so
+//! The result depends on State and the time alone. [`ScheduleDueTimeCache`] caches the next due times, so
 //! that idle schedules cost nothing.
 
 use super::cron_pattern::{CronPattern, ZoneLookup};
@@ -11,15 +11,15 @@ use tiebeam_core::State;
 use tiebeam_core::config_tree::{ConfigNode, sealed_ciphertext};
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::saved_plans::is_concealed;
+use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::schedules::{
-    REASON_PREFIX, SECTION, ScheduleCursors, ScheduledRun, was_clock_corrected,
+    REASON_PREFIX, SECTION, ScheduleCursors, ScheduledRun, was_clock_set_back,
 };
 use tiebeam_proto::time::Time;
 
 /// A run to submit.
 #[derive(Clone, Debug)]
-pub struct DueRun {
+pub struct DueScheduledRun {
     pub claim: ScheduledRun,
     pub schedule: ScheduleConfig,
     /// The secret parameters, encrypted.
@@ -27,7 +27,7 @@ pub struct DueRun {
     has_owner: bool,
 }
 
-impl DueRun {
+impl DueScheduledRun {
     /// The user of the run's job. The runs of a deleted account belong to root, so that a later
     /// user of the same name does not see them.
     pub fn user(&self) -> &str {
@@ -42,8 +42,8 @@ impl DueRun {
         if !self.has_owner {
             return Err(format!("the schedule's owner {} was deleted", self.schedule.user));
         }
-        let mut params = self.schedule.shown_params();
-        if secrets.is_none() && params.values().any(is_concealed) {
+        let mut params = self.schedule.params_without_secrets();
+        if secrets.is_none() && params.values().any(is_redacted_secret) {
             return Err("the schedule's secret parameters are lost; add it again".to_owned());
         }
         params.extend(secrets.unwrap_or_default());
@@ -60,7 +60,7 @@ impl DueRun {
 
 /// The next due time of one schedule, and the inputs from which it was computed.
 #[derive(Clone, Copy)]
-struct CachedDueTime {
+struct CachedScheduleDueTime {
     revision: u64,
     after: Time,
     /// `None` for a paused schedule.
@@ -69,16 +69,16 @@ struct CachedDueTime {
 }
 
 #[derive(Default)]
-pub struct ScheduleTimer {
+pub struct ScheduleDueTimeCache {
     /// The cursors from which `schedules` was computed. They change with every schedule's entry.
     cursors: ScheduleCursors,
-    schedules: BTreeMap<Arc<str>, CachedDueTime>,
+    schedules: BTreeMap<Arc<str>, CachedScheduleDueTime>,
     earliest_due: Option<Time>,
     latest_cursor: Time,
     lacks_time_zone: bool,
 }
 
-impl ScheduleTimer {
+impl ScheduleDueTimeCache {
     /// Brings the cached due times up to date. Call it before the other methods.
     pub fn refresh(&mut self, state: &State, zones: ZoneLookup<'_>) {
         if !self.lacks_time_zone && self.cursors.ptr_eq(&state.schedule_cursors) {
@@ -88,7 +88,7 @@ impl ScheduleTimer {
         let cached = std::mem::take(&mut self.schedules);
         for (name, cursor) in &self.cursors {
             let Some(entry) = state.config.get_by_segments(&[SECTION, name]) else { continue };
-            let is_current = |old: &CachedDueTime| {
+            let is_current = |old: &CachedScheduleDueTime| {
                 old.revision == entry.revision()
                     && old.after == cursor.after
                     && !old.lacks_time_zone
@@ -112,21 +112,26 @@ impl ScheduleTimer {
     }
 
     /// Whether the clock was corrected, so that the master must propose `RewindSchedules`.
-    pub fn needs_rewind(&self, now: Time) -> bool {
-        was_clock_corrected(self.latest_cursor, now)
+    pub fn needs_cursor_rewind(&self, now: Time) -> bool {
+        was_clock_set_back(self.latest_cursor, now)
     }
 
     /// One run for each schedule that is due, for its newest due time.
-    pub fn due_runs(&self, state: &State, now: Time, zones: ZoneLookup<'_>) -> Vec<DueRun> {
+    pub fn due_runs(
+        &self,
+        state: &State,
+        now: Time,
+        zones: ZoneLookup<'_>,
+    ) -> Vec<DueScheduledRun> {
         if self.earliest_due.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
-        let run = |(name, cached): (&Arc<str>, &CachedDueTime)| {
+        let run = |(name, cached): (&Arc<str>, &CachedScheduleDueTime)| {
             let next = cached.next.filter(|next| *next <= now)?;
             let entry = state.config.get_by_segments(&[SECTION, name])?;
             let schedule = ScheduleConfig::from_entry(entry)?;
             let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, zones);
-            let newest = pattern.as_ref().ok().and_then(|pattern| pattern.newest_until(now));
+            let newest = pattern.as_ref().ok().and_then(|pattern| pattern.latest_at_or_before(now));
             let claim = ScheduledRun {
                 schedule: name.clone(),
                 revision: cached.revision,
@@ -135,17 +140,26 @@ impl ScheduleTimer {
                 refusal: None,
             };
             let secrets = entry.leaf_child_value(SECRETS_KEY).and_then(sealed_ciphertext);
-            let has_owner = schedule.has_owner(state);
-            Some(DueRun { claim, schedule, sealed_secrets: secrets.map(str::to_owned), has_owner })
+            let has_owner = schedule.owner_account_exists(state);
+            Some(DueScheduledRun {
+                claim,
+                schedule,
+                sealed_secrets: secrets.map(str::to_owned),
+                has_owner,
+            })
         };
         self.schedules.iter().filter_map(run).collect()
     }
 }
 
-fn compute_due_time(entry: &ConfigNode, after: Time, zones: ZoneLookup<'_>) -> CachedDueTime {
+fn compute_due_time(
+    entry: &ConfigNode,
+    after: Time,
+    zones: ZoneLookup<'_>,
+) -> CachedScheduleDueTime {
     let active = ScheduleConfig::from_entry(entry).filter(|schedule| !schedule.paused);
     let pattern = active.map(|schedule| CronPattern::parse(&schedule.cron, &schedule.zone, zones));
-    CachedDueTime {
+    CachedScheduleDueTime {
         revision: entry.revision(),
         after,
         lacks_time_zone: matches!(pattern, Some(Err(_))),

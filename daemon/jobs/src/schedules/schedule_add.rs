@@ -49,7 +49,7 @@ pub(crate) static JOB: Job = Job {
             "params": {"argv": ["/usr/bin/df"]}}"#],
         precheck: check_schedule_params,
         state_check: check_caller_may_run,
-        extra_secrets: |state, params| match scheduled_call(state, params) {
+        extra_secrets: |state, params| match parse_scheduled_job(state, params) {
             Ok((job, params)) if job.secret_param_names(state, &params).is_empty() => Vec::new(),
             _ => vec!["params"],
         },
@@ -59,7 +59,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// The declaration and the validated parameters of the job to schedule.
-fn scheduled_call(
+fn parse_scheduled_job(
     state: &State,
     params: &Params,
 ) -> Result<(&'static JobDeclaration, Params), RpcError> {
@@ -73,7 +73,7 @@ fn scheduled_call(
         return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
     }
     let given = params.get("params").and_then(Value::as_object).cloned().unwrap_or_default();
-    let checked = check_params(&job.declaration, &given).map_err(about_params)?;
+    let checked = check_params(&job.declaration, &given).map_err(attribute_error_to_params)?;
     if json!(checked).to_string().len() > PARAMS_BYTES_MAX {
         return Err(RpcError::invalid("params", "a schedule holds 4 KiB of parameters at most"));
     }
@@ -81,7 +81,7 @@ fn scheduled_call(
 }
 
 /// Turns an error about the scheduled job's parameter into one about `params`.
-fn about_params(error: RpcError) -> RpcError {
+fn attribute_error_to_params(error: RpcError) -> RpcError {
     RpcError { message: format!("`params`: {}", error.message), ..error.field("params") }
 }
 
@@ -99,7 +99,7 @@ fn check_caller_may_run(
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    let (job, params) = scheduled_call(state, params)?;
+    let (job, params) = parse_scheduled_job(state, params)?;
     if job.since_level > state.feature_level {
         return Err(RpcError::not_in_this_version("job"));
     }
@@ -109,7 +109,7 @@ fn check_caller_may_run(
             .field("job")
             .hint("you can schedule only what you may run")
     })?;
-    (job.state_check)(state, caller, &params).map_err(about_params)
+    (job.state_check)(state, caller, &params).map_err(attribute_error_to_params)
 }
 
 /// Creates or replaces the schedule `name`, if there is room. Returns its first due time.
@@ -146,7 +146,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
         let why = format!("another user has a schedule {name}; choose another name");
         return Err(JobError::Declined(why));
     }
-    let (job, mut params) = scheduled_call(&state, run.params())?;
+    let (job, mut params) = parse_scheduled_job(&state, run.params())?;
     let mut secrets = Params::new();
     for name in job.secret_param_names(&state, &params) {
         let secret = params.insert(name.to_owned(), json!({"secret": "withheld"}));
@@ -157,7 +157,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
     let schedule = ScheduleConfig {
         start_within_s: seconds("start_within_s").unwrap_or(START_WINDOW_S),
         deadline_s: seconds("deadline_s"),
-        ..ScheduleConfig::of_caller(&run, when, job.name, &params)
+        ..ScheduleConfig::new_owned_by_caller(&run, when, job.name, &params)
     };
     let next = write_schedule(&run, name, &schedule)?;
     if !secrets.is_empty() {

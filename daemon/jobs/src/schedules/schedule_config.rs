@@ -58,7 +58,7 @@ pub struct ScheduleConfig {
 
 impl ScheduleConfig {
     /// An active schedule of the job's caller, with the default limits.
-    pub(crate) fn of_caller(
+    pub(crate) fn new_owned_by_caller(
         run: &Run,
         (cron, zone): (&str, &str),
         job: &str,
@@ -82,16 +82,16 @@ impl ScheduleConfig {
         serde_json::from_value(entry.to_redacted_value()).ok()
     }
 
-    pub(crate) fn shown_params(&self) -> Params {
+    pub(crate) fn params_without_secrets(&self) -> Params {
         serde_json::from_str(&self.params).unwrap_or_default()
     }
 
-    pub(super) fn has_owner(&self, state: &State) -> bool {
+    pub(super) fn owner_account_exists(&self, state: &State) -> bool {
         account_creation_revision(&state.config, &self.user) == Some(self.account)
     }
 
     pub(super) fn is_owned_by(&self, state: &State, user: &str) -> bool {
-        self.user == user && self.has_owner(state)
+        self.user == user && self.owner_account_exists(state)
     }
 
     /// Whether the user may see and change the schedule.

@@ -35,7 +35,7 @@ fn describe_schedule(run: &Run, name: &str, schedule: &ScheduleConfig) -> Value 
         "cron": schedule.cron,
         "zone": schedule.zone,
         "job": schedule.job,
-        "params": schedule.shown_params(),
+        "params": schedule.params_without_secrets(),
         "user": schedule.user,
         "paused": schedule.paused,
         "next": pattern.filter(|_| !schedule.paused).and_then(|pattern| pattern.next_after(after)),

@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
             cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
-            after_param(params)?;
+            parse_after_time(params)?;
             check_param_range(params, "count", 1..=100)
         },
         ..schedule_config::READ
@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(schedule_times(run)),
 };
 
-fn after_param(params: &Params) -> Result<Option<Time>, RpcError> {
+fn parse_after_time(params: &Params) -> Result<Option<Time>, RpcError> {
     let wrong = || RpcError::invalid("after", "give a time such as 2026-11-22T01:00:00+01:00");
     let text = params.get("after").and_then(Value::as_str);
     text.map(|text| Time::parse(text).ok_or_else(wrong)).transpose()
@@ -44,7 +44,7 @@ async fn schedule_times(run: Run) -> Result<Value, JobError> {
         cron_pattern::zone_param(params),
         &|zone| run.clock().time_zone(zone),
     )?;
-    let after = after_param(params)?.unwrap_or_else(|| run.clock().now());
+    let after = parse_after_time(params)?.unwrap_or_else(|| run.clock().now());
     let times = std::iter::successors(pattern.next_after(after), |due| pattern.next_after(*due));
     let count = usize::try_from(run.int_param("count").unwrap_or(5)).unwrap_or_default();
     Ok(json!(Vec::from_iter(times.take(count))))

@@ -1,6 +1,6 @@
 //! The ConfD-compatible jobs on data volumes, which are the directories that hold databases.
 
-use crate::data_volumes::{self, VolumeRequester, ignored_param};
+use crate::data_volumes::{self, VolumeOperationClient, ignored_legacy_param};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
@@ -10,8 +10,8 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config::{self, DataVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION};
-use tiebeam_databases::node_requests::{DatabaseNodeInspection, VolumeOperation};
 use tiebeam_databases::size_units::format_size;
+use tiebeam_databases::volume_node_requests::{DatabaseNodeInspection, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
@@ -56,14 +56,14 @@ pub(crate) static CREATE: Job = Job {
                 "2: each commit waits for a standby; 1: it does not, and failover is manual",
             ),
             data_volumes::OWNER,
-            ignored_param("block_size"),
-            ignored_param("labels"),
-            ignored_param("num_master_nodes"),
-            ignored_param("options"),
-            ignored_param("permissions"),
-            ignored_param("priority"),
-            ignored_param("shared"),
-            ignored_param("stripe_size"),
+            ignored_legacy_param("block_size"),
+            ignored_legacy_param("labels"),
+            ignored_legacy_param("num_master_nodes"),
+            ignored_legacy_param("options"),
+            ignored_legacy_param("permissions"),
+            ignored_legacy_param("priority"),
+            ignored_legacy_param("shared"),
+            ignored_legacy_param("stripe_size"),
         ],
         groups: STORAGE_AND_DATABASE_ADMINS,
         examples: &[r#"{"name": "pg", "type": "data", "disk": "disk1", "size": "50 GiB",
@@ -72,7 +72,9 @@ pub(crate) static CREATE: Job = Job {
         precheck: check_create_params,
         state_check: |state, _, params| check_volume_name(state, params),
         since_level: feature_level::DATABASES,
-        targets: |state, _, params| crate::node_selector::node_targets(state, params, "nodes"),
+        targets: |state, _, params| {
+            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+        },
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(st_volume_create(run)),
@@ -89,7 +91,7 @@ pub(crate) static DELETE: Job = Job {
         kind: JobDeclaration::ACT.kind,
         execution: JobDeclaration::ACT.execution,
         deadline_s: JobDeclaration::ACT.deadline_s,
-        targets: |state, _, params| data_volumes::volume_targets(state, params, FIELDS),
+        targets: |state, _, params| data_volumes::volume_job_targets(state, params, FIELDS),
         ..SINGLE_VOLUME
     },
     run: |run| Box::pin(st_volume_delete(run)),
@@ -183,7 +185,7 @@ fn describe_volume(run: &Run, name: &str, volume: &DataVolumeConfig) -> Value {
     })
 }
 
-fn set_entry_job(name: &str, entry: Option<&DataVolumeConfig>) -> ChildJobRequest {
+fn build_volume_set_job(name: &str, entry: Option<&DataVolumeConfig>) -> ChildJobRequest {
     let params = json!({"vname": name, "entry": entry});
     ChildJobRequest::for_config_write(SET.declaration.name, params, &ChildJobOptions::default())
 }
@@ -191,8 +193,8 @@ fn set_entry_job(name: &str, entry: Option<&DataVolumeConfig>) -> ChildJobReques
 async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     let name = run.str_param("name").unwrap_or_default();
     let disk = run.str_param("disk").unwrap_or_default();
-    let requester = VolumeRequester { run: &run, disk, volume: name };
-    let volume = run.memoize_across_reruns("volume", checked_new_volume(&requester)).await?;
+    let requester = VolumeOperationClient { run: &run, disk, volume: name };
+    let volume = run.memoize_across_reruns("volume", check_and_build_volume(&requester)).await?;
     data_volumes::warn_about_ignored_params(&run, CREATE.declaration.params);
     if volume.redundancy == 1 && volume.nodes.len() > 1 {
         run.warn("with redundancy 1, standbys are asynchronous and there is no automatic failover");
@@ -203,15 +205,17 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     for node in &volume.nodes {
         requester.run_command("create", *node, VolumeOperation::CreateVolume).await?;
     }
-    run.run_required_child(set_entry_job(name, Some(&volume))).await?;
+    run.run_required_child(build_volume_set_job(name, Some(&volume))).await?;
     Ok(json!(volume.id))
 }
 
-async fn checked_new_volume(requester: &VolumeRequester<'_>) -> Result<DataVolumeConfig, JobError> {
+async fn check_and_build_volume(
+    requester: &VolumeOperationClient<'_>,
+) -> Result<DataVolumeConfig, JobError> {
     let run = requester.run;
     let state = run.state();
     check_volume_name(&state, run.params())?;
-    let nodes = data_volumes::ordered_nodes(run)?;
+    let nodes = data_volumes::nodes_in_given_order(run)?;
     let size = data_volumes::size_param(run.params(), "size")?;
     let redundancy = run.int_param("redundancy").and_then(|n| u32::try_from(n).ok()).unwrap_or(1);
     if nodes.len() < redundancy as usize {
@@ -259,7 +263,7 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let (name, volume) = data_volumes::find_volume(&state, run.params(), FIELDS)?;
     decline_if_used(&state, &name)?;
-    let requester = VolumeRequester { run: &run, disk: &volume.disk, volume: &name };
+    let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &name };
     let with_directory = async {
         let mut nodes = Vec::new();
         // Databases may have used nodes that are not among the volume's own.
@@ -279,7 +283,7 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
         Ok(nodes)
     };
     let nodes: Vec<u32> = run.memoize_across_reruns("nodes", with_directory).await?;
-    run.run_required_child(set_entry_job(&name, None)).await?;
+    run.run_required_child(build_volume_set_job(&name, None)).await?;
     for node in &nodes {
         requester.run_command("remove", *node, VolumeOperation::RemoveVolume).await?;
     }

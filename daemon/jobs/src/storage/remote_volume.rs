@@ -1,7 +1,7 @@
 //! The ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
 use crate::backup_stores::{self, SECTION};
-use crate::data_volumes::{self, ignored_param};
+use crate::data_volumes::{self, ignored_legacy_param};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
@@ -82,10 +82,10 @@ pub(crate) static ADD: Job = Job {
                 "the CA certificate for the server, in PEM format (default: the system's CA \
                     certificates)",
             ),
-            ignored_param("owner"),
-            ignored_param("allowed_users"),
-            ignored_param("labels"),
-            ignored_param("options"),
+            ignored_legacy_param("owner"),
+            ignored_legacy_param("allowed_users"),
+            ignored_legacy_param("labels"),
+            ignored_legacy_param("options"),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
         precheck: |params| check_param_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
@@ -176,7 +176,7 @@ async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
         return Err(JobError::failed("only a directory or a URL with https can be checked"));
     }
     let node = backup_stores::node_with_pgbackrest(&run);
-    match backup_stores::list_store(&run, node, &name, None).await? {
+    match backup_stores::list_stored_backups(&run, node, &name, None).await? {
         Ok(_) => Ok(json!(["Online"])),
         Err(why) => {
             run.warn(format!("{}: {why}", run.state().node_name(node)));
@@ -199,7 +199,7 @@ async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
 }
 
 /// The value of a parameter that has two names.
-fn either_param<'a>(params: &'a Params, names: [&str; 2]) -> Option<&'a Value> {
+fn param_by_either_name<'a>(params: &'a Params, names: [&str; 2]) -> Option<&'a Value> {
     names.into_iter().find_map(|name| params.get(name))
 }
 
@@ -221,8 +221,8 @@ fn volume_from_params(
 ) -> Result<(String, DirectoryOrS3Volume), RpcError> {
     let DeviceRegistry { volumes, credentials, .. } = DeviceRegistry::from_config(&state.config);
     let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
-    let has_access_key = either_param(params, ACCESS_KEY).is_some();
-    let has_secret_key = either_param(params, SECRET_KEY).is_some();
+    let has_access_key = param_by_either_name(params, ACCESS_KEY).is_some();
+    let has_secret_key = param_by_either_name(params, SECRET_KEY).is_some();
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
     let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
     let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
@@ -275,12 +275,12 @@ async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     data_volumes::warn_about_ignored_params(&run, ADD.declaration.params);
-    let secret_key = either_param(run.params(), SECRET_KEY);
+    let secret_key = param_by_either_name(run.params(), SECRET_KEY);
     if let Some((own, secret)) = volume.credential.as_ref().zip(secret_key) {
         let at = path(&["credentials", own]);
         run.set_config(
             &at,
-            json!({"user": either_param(run.params(), ACCESS_KEY), "ipmi": false}),
+            json!({"user": param_by_either_name(run.params(), ACCESS_KEY), "ipmi": false}),
         )?;
         run.set_secret(&at.child("secret"), secret)?;
     }

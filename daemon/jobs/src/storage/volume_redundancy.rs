@@ -63,10 +63,10 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
         )));
     };
     for (name, database) in &databases {
-        if database.is_held() {
+        if database.is_held_after_recovery() {
             return Err(JobError::Declined(format!("{name} is held: run db_failover first")));
         }
-        let checked = database.config.check_strict(redundancy);
+        let checked = database.config.validate_strict_replication(redundancy);
         checked.map_err(|why| JobError::Declined(format!("{name}: {why}")))?;
         if redundancy == 1 {
             run.warn(format!("{name} has no automatic failover any more"));

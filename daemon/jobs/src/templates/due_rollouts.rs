@@ -1,6 +1,6 @@
 //! Decides from State which templates need a rollout, and which changes a failed one takes back.
 
-use crate::node_selector::{is_suspended_in, nodes_matching_any};
+use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
 
 /// The hash of everything that the template's files depend on.
-pub(super) fn input_digest(state: &State, name: &str, template: &Template) -> String {
-    let paths = template.read_paths().chain([path(&[SECTION, name])]);
+pub(super) fn template_input_digest(state: &State, name: &str, template: &Template) -> String {
+    let paths = template.input_config_paths().chain([path(&[SECTION, name])]);
     let hashes = Vec::from_iter(paths.map(|at| state.config.get(&at).map(|node| node.hash())));
     let nodes = nodes_matching_any(state, &template.nodes).into_iter().map(|(id, entry)| {
         let raft_id = state.members.get(&id).map(|member| member.raft_id);
@@ -25,7 +25,7 @@ pub(super) fn input_digest(state: &State, name: &str, template: &Template) -> St
 
 /// A rollout that the master should start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DueRollout {
+pub struct DueTemplateRollout {
     pub template: String,
     /// The job of the last rollout, which tells two rollouts of one template apart.
     pub after: Option<Arc<str>>,
@@ -33,48 +33,56 @@ pub struct DueRollout {
 
 /// The templates with `auto` and their digests, as of one revision.
 #[derive(Default)]
-pub struct AutomaticTemplates {
+pub struct AutoRolloutTemplateCache {
     revision: u64,
     by_name: BTreeMap<String, (Template, String)>,
 }
 
-impl AutomaticTemplates {
+impl AutoRolloutTemplateCache {
     pub fn refresh(&mut self, state: &State) {
         if std::mem::replace(&mut self.revision, state.revision) == state.revision {
             return;
         }
         let automatic = all_templates(&state.config).into_iter().filter(|(_, it)| it.auto);
         let with_digest = |(name, template): (String, Template)| {
-            let digest = input_digest(state, &name, &template);
+            let digest = template_input_digest(state, &name, &template);
             (name, (template, digest))
         };
         self.by_name = automatic.map(with_digest).collect();
     }
 
     /// A template is due if its inputs have changed, or if a node that was left out is back.
-    pub fn due_rollouts(&self, state: &State, is_online: impl Fn(u32) -> bool) -> Vec<DueRollout> {
-        let is_back = |node: &u32| is_online(*node) && !is_suspended_in(state, *node);
+    pub fn due_rollouts(
+        &self,
+        state: &State,
+        is_online: impl Fn(u32) -> bool,
+    ) -> Vec<DueTemplateRollout> {
+        let is_back = |node: &u32| is_online(*node) && !is_suspended_in_state(state, *node);
         let due = |(name, (_, digest)): (&String, &(Template, String))| {
             let last = state.rollouts.get(name);
             let is_due =
                 last.is_none_or(|last| last.digest != *digest || last.awaited.iter().any(is_back));
             let is_free = !state.has_lock_conflict(&[rollout_lock(name)]);
             let after = last.map(|last| last.job.clone());
-            (is_due && is_free).then(|| DueRollout { template: name.clone(), after })
+            (is_due && is_free).then(|| DueTemplateRollout { template: name.clone(), after })
         };
         self.by_name.iter().filter_map(due).collect()
     }
 
     /// The job of a failed rollout that had this change among its values, unless an earlier
     /// rollout has succeeded with it.
-    pub fn failed_rollout_of(&self, state: &State, change: &UnconfirmedChange) -> Option<Arc<str>> {
+    pub fn failed_rollout_for_change(
+        &self,
+        state: &State,
+        change: &UnconfirmedChange,
+    ) -> Option<Arc<str>> {
         self.by_name.iter().find_map(|(name, (template, digest))| {
             let last = state.rollouts.get(name)?;
             let (_, sequence) = parse_job_id(&change.job)?;
             let entry = path(&[SECTION, name]);
             let mut changed = change.paths.iter().map(|it| ConfigPath::from_unchecked(&it.path));
             let is_input = changed
-                .any(|at| template.reads_path(&at) || entry.covers(&at) || at.covers(&entry));
+                .any(|at| template.depends_on_path(&at) || entry.covers(&at) || at.covers(&entry));
             (last.outcome == Outcome::Failed
                 && last.digest == *digest
                 && is_input

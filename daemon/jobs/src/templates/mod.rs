@@ -23,7 +23,7 @@ fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn named_template(state: &State, params: &Params) -> Result<Template, RpcError> {
+fn find_template_from_params(state: &State, params: &Params) -> Result<Template, RpcError> {
     let name = name_param(params);
     find_template(&state.config, name).ok_or_else(|| {
         let known = all_templates(&state.config);

@@ -1,10 +1,10 @@
 //! `template_apply`: a rollout. All nodes prepare, then they install batch by batch, and after a
 //! failure those that had installed restore their old files.
 
-use super::due_rollouts::input_digest;
-use super::{NAME, name_param, named_template};
-use crate::environment_traits::TemplateCommand;
-use crate::node_batches::{JobResultOnNode, last_words};
+use super::due_rollouts::template_input_digest;
+use super::{NAME, find_template_from_params, name_param};
+use crate::environment_traits::TemplateRolloutStepRequest;
+use crate::node_batches::{JobResultOnNode, failed_command_last_line};
 use crate::node_selector::{self, format_nodes, nodes_matching_any};
 use crate::{CommandRequest, Job, JobError, Run};
 use futures_util::future::join_all;
@@ -15,7 +15,7 @@ use tiebeam_core::device_action::DeviceCommandFlags;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::templates::{RolloutScope, SCOPE_KEY, SECTION, Template, rollout_lock};
+use tiebeam_core::templates::{SCOPE_KEY, SECTION, Template, TemplateRolloutScope, rollout_lock};
 use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -64,20 +64,24 @@ fn targets(
     _: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
-    let template = named_template(state, params)?;
+    let template = find_template_from_params(state, params)?;
     let own = nodes_matching_any(state, &template.nodes);
-    let mut targets = node_selector::node_targets(state, params, "nodes")?;
+    let mut targets = node_selector::job_targets_from_nodes(state, params, "nodes")?;
     targets.nodes.retain(|node| own.contains_key(node));
     if targets.nodes.is_empty() && params.contains_key("nodes") {
         return Err(RpcError::invalid("nodes", "the template has none of them; see template_list"));
     }
-    let uses =
-        |targets: JobTargets, read: &String| targets.using(state, &Vec::from_iter(read.split('/')));
-    Ok(template.reads.iter().fold(targets.using(state, &[SECTION, name_param(params)]), uses))
+    let uses = |targets: JobTargets, read: &String| {
+        targets.with_config_dependency(state, &Vec::from_iter(read.split('/')))
+    };
+    Ok(template
+        .reads
+        .iter()
+        .fold(targets.with_config_dependency(state, &[SECTION, name_param(params)]), uses))
 }
 
 /// The end of a step that has not succeeded.
-struct StepFailure {
+struct TemplateStepFailure {
     outcome: Outcome,
     error: String,
     /// Whether the step was cut off, so that the node has not restored its files by itself.
@@ -91,7 +95,7 @@ async fn run_step(
     node: u32,
     step: RolloutStep,
     label: &str,
-) -> Result<RolloutReport, StepFailure> {
+) -> Result<RolloutReport, TemplateStepFailure> {
     let key = format!("{label}-n{node}");
     let name = name_param(run.params()).to_owned();
     let request = CommandRequest {
@@ -102,7 +106,7 @@ async fn run_step(
             RolloutStep::Restore => RESTORE_TIMEOUT_S,
             _ => PREPARE_TIMEOUT_S,
         },
-        template: Some(Box::new(TemplateCommand {
+        template: Some(Box::new(TemplateRolloutStepRequest {
             name,
             step,
             force: run.bool_param("force", false),
@@ -113,9 +117,15 @@ async fn run_step(
     let ended = run.run_command(request).await;
     let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);
     let Ok(record) = ended else {
-        return Err(StepFailure { outcome, error, is_interrupted: true, has_record: false });
+        return Err(TemplateStepFailure {
+            outcome,
+            error,
+            is_interrupted: true,
+            has_record: false,
+        });
     };
-    let written = run.world().program_result(&key).await.ok().and_then(|result| result.output);
+    let written =
+        run.world().command_program_result(&key).await.ok().and_then(|result| result.output);
     let report = written.and_then(|output| RolloutReport::deserialize(output).ok());
     if outcome == Outcome::Ok {
         return Ok(report.unwrap_or_default());
@@ -123,11 +133,11 @@ async fn run_step(
     let is_interrupted = report.is_none() && !(record.started.is_none() && record.is_definite());
     let words = match &report {
         Some(report) => report.output_of_failed_command(&record.output),
-        None => last_words(&record),
+        None => failed_command_last_line(&record),
     };
     let error = report.and_then(|report| report.error).unwrap_or(error);
     let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
-    Err(StepFailure { outcome, error, is_interrupted, has_record: true })
+    Err(TemplateStepFailure { outcome, error, is_interrupted, has_record: true })
 }
 
 /// A second try completes a step that a kill or a power cut has interrupted.
@@ -136,7 +146,7 @@ async fn run_step_with_retry(
     node: u32,
     step: RolloutStep,
     label: &str,
-) -> Result<RolloutReport, StepFailure> {
+) -> Result<RolloutReport, TemplateStepFailure> {
     match run_step(run, node, step, label).await {
         Err(failure)
             if failure.is_interrupted
@@ -144,33 +154,37 @@ async fn run_step_with_retry(
                 && failure.outcome != Outcome::Cancelled =>
         {
             let again = run_step(run, node, step, &format!("{label}-again")).await;
-            again.map_err(|again| StepFailure { is_interrupted: true, has_record: true, ..again })
+            again.map_err(|again| TemplateStepFailure {
+                is_interrupted: true,
+                has_record: true,
+                ..again
+            })
         }
         ended => ended,
     }
 }
 
 #[derive(Default)]
-struct RolloutResults {
+struct TemplateRolloutResults {
     by_node: Map<String, Value>,
-    failures: Vec<(u32, StepFailure)>,
+    failures: Vec<(u32, TemplateStepFailure)>,
 }
 
-impl RolloutResults {
-    fn set(&mut self, node: u32, result: &str) {
+impl TemplateRolloutResults {
+    fn set_node_result(&mut self, node: u32, result: &str) {
         self.by_node.insert(node.to_string(), json!({"result": result}));
     }
 
-    fn set_by_report(&mut self, node: u32, report: &RolloutReport) {
-        self.set(node, if report.is_changed { "changed" } else { "unchanged" });
+    fn record_node_report(&mut self, node: u32, report: &RolloutReport) {
+        self.set_node_result(node, if report.is_changed { "changed" } else { "unchanged" });
     }
 
-    fn fail(&mut self, node: u32, failure: StepFailure) {
+    fn record_node_failure(&mut self, node: u32, failure: TemplateStepFailure) {
         self.by_node.insert(node.to_string(), json!({"result": "failed", "error": failure.error}));
         self.failures.push((node, failure));
     }
 
-    fn finish(self) -> Result<Value, JobError> {
+    fn into_job_result(self) -> Result<Value, JobError> {
         let output = Value::Object(self.by_node);
         if self.failures.is_empty() {
             return Ok(output);
@@ -185,11 +199,14 @@ impl RolloutResults {
 }
 
 /// Chooses the nodes once, because a new master must go on with the same ones.
-async fn choose_scope(run: &Run, template: &Template) -> Result<RolloutScope, JobError> {
+async fn choose_rollout_nodes(
+    run: &Run,
+    template: &Template,
+) -> Result<TemplateRolloutScope, JobError> {
     let state = run.state();
     let name = name_param(run.params());
     let choose = async {
-        let wanted = targets(&state, run.principal(), run.params())?.nodes;
+        let wanted = targets(&state, run.caller_and_time(), run.params())?.nodes;
         let is_ready = |node: &u32| {
             wanted.contains(node)
                 && run.cluster().node_state(*node) == MemberLiveness::Online
@@ -197,8 +214,8 @@ async fn choose_scope(run: &Run, template: &Template) -> Result<RolloutScope, Jo
         };
         let (nodes, left_out) =
             nodes_matching_any(&state, &template.nodes).into_keys().partition(is_ready);
-        let digest = input_digest(&state, name, template);
-        Ok(RolloutScope { template: name.to_owned(), digest, nodes, left_out })
+        let digest = template_input_digest(&state, name, template);
+        Ok(TemplateRolloutScope { template: name.to_owned(), digest, nodes, left_out })
     };
     // State takes the recorded scope for a rollout's, which a dry run is not.
     run.memoize_across_reruns(if run.is_action_dry_run() { "preview" } else { SCOPE_KEY }, choose)
@@ -206,49 +223,57 @@ async fn choose_scope(run: &Run, template: &Template) -> Result<RolloutScope, Jo
 }
 
 /// Returns the nodes that need an installation.
-async fn prepare_nodes(run: &Run, nodes: &[u32], results: &mut RolloutResults) -> Vec<u32> {
+async fn prerender_on_nodes(
+    run: &Run,
+    nodes: &[u32],
+    results: &mut TemplateRolloutResults,
+) -> Vec<u32> {
     let is_dry_run = run.is_action_dry_run();
     let step = if is_dry_run { RolloutStep::Diff } else { RolloutStep::Prepare };
     let ends = join_all(nodes.iter().map(|node| run_step(run, *node, step, "prepare"))).await;
     let mut pending = Vec::new();
     for (node, ended) in nodes.iter().copied().zip(ends) {
         match ended {
-            Err(failure) => results.fail(node, failure),
+            Err(failure) => results.record_node_failure(node, failure),
             Ok(report) if is_dry_run => {
-                results.set_by_report(node, &report);
+                results.record_node_report(node, &report);
                 results.by_node[&node.to_string()]["diff"] = json!(report.diff);
             }
             Ok(report) if report.needs_install => pending.push(node),
-            Ok(report) => results.set_by_report(node, &report),
+            Ok(report) => results.record_node_report(node, &report),
         }
     }
     pending
 }
 
-async fn restore_nodes(run: &Run, changed: &[u32], results: &mut RolloutResults) {
+async fn restore_old_files(run: &Run, changed: &[u32], results: &mut TemplateRolloutResults) {
     let interrupted = results.failures.iter().filter(|(_, it)| it.is_interrupted && it.has_record);
     let nodes = Vec::from_iter(changed.iter().copied().chain(interrupted.map(|(node, _)| *node)));
     let restore = |node: &u32| run_step_with_retry(run, *node, RolloutStep::Restore, "restore");
     for (node, ended) in nodes.iter().copied().zip(join_all(nodes.iter().map(restore)).await) {
         match ended {
-            Ok(_) if changed.contains(&node) => results.set(node, "restored"),
+            Ok(_) if changed.contains(&node) => results.set_node_result(node, "restored"),
             Ok(_) => {}
             Err(failure) => {
                 let error = format!("its old files may not be in use: {}", failure.error);
-                results.fail(node, StepFailure { error, ..failure });
+                results.record_node_failure(node, TemplateStepFailure { error, ..failure });
             }
         }
     }
 }
 
 async fn template_apply(run: Run) -> Result<Value, JobError> {
-    let template = named_template(&run.state(), run.params())?;
-    let scope = choose_scope(&run, &template).await?;
-    let mut results = RolloutResults::default();
-    scope.nodes.iter().chain(&scope.left_out).for_each(|node| results.set(*node, "not_run"));
-    let pending = prepare_nodes(&run, &scope.nodes, &mut results).await;
+    let template = find_template_from_params(&run.state(), run.params())?;
+    let scope = choose_rollout_nodes(&run, &template).await?;
+    let mut results = TemplateRolloutResults::default();
+    scope
+        .nodes
+        .iter()
+        .chain(&scope.left_out)
+        .for_each(|node| results.set_node_result(*node, "not_run"));
+    let pending = prerender_on_nodes(&run, &scope.nodes, &mut results).await;
     if !results.failures.is_empty() {
-        return results.finish();
+        return results.into_job_result();
     }
     let mut changed = Vec::new();
     for batch in pending.chunks(template.batch.max(1)) {
@@ -261,17 +286,17 @@ async fn template_apply(run: Run) -> Result<Value, JobError> {
         .await;
         for (node, ended) in batch.iter().copied().zip(ends) {
             match ended {
-                Err(failure) => results.fail(node, failure),
+                Err(failure) => results.record_node_failure(node, failure),
                 Ok(report) => {
-                    results.set_by_report(node, &report);
+                    results.record_node_report(node, &report);
                     changed.extend(report.is_changed.then_some(node));
                 }
             }
         }
         if !results.failures.is_empty() {
-            restore_nodes(&run, &changed, &mut results).await;
+            restore_old_files(&run, &changed, &mut results).await;
             break;
         }
     }
-    results.finish()
+    results.into_job_result()
 }

@@ -17,12 +17,13 @@ pub(crate) static JOB: Job = Job {
     },
     run: |run| {
         let templates = all_templates(&run.state().config).into_iter();
-        let rows = templates.map(|(name, template)| describe(&run, &name, &template)).collect();
+        let rows =
+            templates.map(|(name, template)| describe_template(&run, &name, &template)).collect();
         Box::pin(async { Ok(rows) })
     },
 };
 
-fn describe(run: &Run, name: &str, template: &Template) -> Value {
+fn describe_template(run: &Run, name: &str, template: &Template) -> Value {
     let state = run.state();
     let nodes = Vec::from_iter(nodes_matching_any(&state, &template.nodes).into_keys());
     let drift_on = |node: &u32| {

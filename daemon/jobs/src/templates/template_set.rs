@@ -1,6 +1,6 @@
 //! `template_set` and `template_remove`.
 
-use super::{NAME, name_param, named_template};
+use super::{NAME, find_template_from_params, name_param};
 use crate::error::check_param_range;
 use crate::node_selector::{self, NODES_HELP};
 use crate::{Job, JobError, Run, plugin_declarations};
@@ -70,7 +70,7 @@ pub(crate) static SET: Job = Job {
             r#"{"name": "motd", "files": {"/etc/motd": {"text": "This is {{ node.name }}."}}}"#,
         ],
         precheck: |params| parse_template(params).map(drop),
-        state_check: |state, _, params| check_template(state, params),
+        state_check: |state, _, params| check_syntax_and_conflicts(state, params),
         ..MODIFY
     },
     run: |run| Box::pin(async move { template_set(&run) }),
@@ -83,7 +83,7 @@ pub(crate) static REMOVE: Job = Job {
         description: "Its files stay on the nodes.",
         params: &[NAME],
         examples: &[r#"{"name": "motd"}"#],
-        state_check: |state, _, params| named_template(state, params).map(drop),
+        state_check: |state, _, params| find_template_from_params(state, params).map(drop),
         ..MODIFY
     },
     run: |run| {
@@ -92,7 +92,7 @@ pub(crate) static REMOVE: Job = Job {
     },
 };
 
-fn parse_file(path: &str, given: &Value) -> Result<TemplateFile, String> {
+fn parse_template_file(path: &str, given: &Value) -> Result<TemplateFile, String> {
     let is_plain =
         |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
@@ -128,10 +128,10 @@ fn check_syntax(template: &Template) -> Result<(), RpcError> {
     parsed.map_err(|why| RpcError::invalid("files", why))
 }
 
-fn parse_files(params: &Params) -> Result<BTreeMap<String, TemplateFile>, RpcError> {
+fn parse_files_param(params: &Params) -> Result<BTreeMap<String, TemplateFile>, RpcError> {
     let given = params.get("files").and_then(Value::as_object);
     let given = given.filter(|files| (1..=FILES_MAX).contains(&files.len()));
-    let parse = |(path, file): (&String, &Value)| match parse_file(path, file) {
+    let parse = |(path, file): (&String, &Value)| match parse_template_file(path, file) {
         Ok(file) => Ok((path.clone(), file)),
         Err(why) => Err(RpcError::invalid("files", format!("{}: {why}", path.escape_debug()))),
     };
@@ -155,7 +155,7 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
     let template = Template {
         nodes: list("nodes").unwrap_or_else(|| vec!["all".to_owned()]),
         reads: list("reads").into_iter().flatten().map(parse_read).collect::<Result<_, _>>()?,
-        files: parse_files(params)?,
+        files: parse_files_param(params)?,
         check: list("check").unwrap_or_default(),
         reload: list("reload").unwrap_or_default(),
         verify: list("verify").unwrap_or_default(),
@@ -171,10 +171,10 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
 
 /// The checks that only an authorized caller may cause. Two templates may have the same path only
 /// on different nodes.
-fn check_template(state: &State, params: &Params) -> Result<(), RpcError> {
+fn check_syntax_and_conflicts(state: &State, params: &Params) -> Result<(), RpcError> {
     let template = parse_template(params)?;
     check_syntax(&template)?;
-    let nodes = node_selector::node_targets(state, params, "nodes")?.nodes;
+    let nodes = node_selector::job_targets_from_nodes(state, params, "nodes")?.nodes;
     for (name, other) in all_templates(&state.config) {
         let others = node_selector::nodes_matching_any(state, &other.nodes);
         let shares_node = nodes.iter().any(|node| others.contains_key(node));
@@ -193,12 +193,12 @@ fn template_set(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let name = name_param(run.params());
     run.last_change_revision(&path(&[SECTION]));
-    check_template(&state, run.params())?;
+    check_syntax_and_conflicts(&state, run.params())?;
     let template = parse_template(run.params())?;
     for plugin in tiebeam_core::plugins::plugin_names(&state.config) {
-        let jobs = plugin_declarations::jobs_of(&state.config, &plugin).iter();
+        let jobs = plugin_declarations::jobs_of_plugin(&state.config, &plugin).iter();
         let specs = jobs.filter_map(|job| job.declaration.plugin).map(|job| (&job.name, &job.spec));
-        plugin_declarations::warn_of_template_writers(run, &plugin, specs, (name, &template));
+        plugin_declarations::warn_if_plugin_feeds_template(run, &plugin, specs, (name, &template));
     }
     run.set_config(&path(&[SECTION, name]), json!(template))?;
     Ok(json!(run.config_changes()))

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::world::sha256_hex;
 use crate::{USER_INIT, find_job};
 use serde_json::json;
-use tiebeam_core::raft_proposal::RequiredRights;
+use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 
 /// Alice's one-time secret, whose hash the fake world derives.
@@ -196,7 +196,7 @@ fn right_check_applies_the_same_rules_as_a_real_call() {
         }
     }
     ask("admin", json!({"job": "nonsense"})).assert_outcome(Failed, "no job of that name");
-    let expected = RequiredRights {
+    let expected = RequiredJobRights {
         bucket: None,
         scope: None,
         users: vec!["root".into()],

@@ -3,13 +3,15 @@
 use crate::CommandRequest;
 use crate::environment_traits::stub;
 use crate::environment_traits::{
-    CertificateInput, CheckedCertificate, ChildJobRequest, DerivedSecret, SealedSecret,
-    SupportArchiveRequest, WrittenSupportArchive,
+    CertificateCheckRequest, CheckedCertificate, ChildJobRequest, DerivedSecretHashAndNonce,
+    SealedSecret, SupportArchiveRequest, WrittenSupportArchive,
 };
-use crate::environment_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
+use crate::environment_traits::{
+    ClusterAccess, HistoryAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+};
 use crate::error::JobError;
 use crate::reader::{
-    ConfigChangeQuery, HistoryReadFn, HistoryReader, HistoryScanCoverage, RecordQuery,
+    ConfigChangeQuery, HistoryReadFn, HistoryReader, HistoryRecordQuery, HistoryScanCoverage,
     RecordVisitor, ScannedHistoryRecord,
 };
 use futures_util::future::{BoxFuture, ready};
@@ -102,7 +104,7 @@ fn success_record(request: &CommandRequest) -> CommandRecord {
 impl HistoryReader for FakeWorld {
     fn scan_records(
         &self,
-        _: &RecordQuery,
+        _: &HistoryRecordQuery,
         _: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         Ok(HistoryScanCoverage::Complete)
@@ -136,7 +138,7 @@ impl HistoryReader for FakeWorld {
 }
 
 impl stub::StubWorld for FakeWorld {
-    fn clock(&self) -> &dyn Clock {
+    fn clock(&self) -> &dyn JobClock {
         self
     }
 
@@ -152,7 +154,7 @@ impl stub::StubWorld for FakeWorld {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccess {
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess {
         self
     }
 
@@ -170,7 +172,7 @@ impl stub::StubWorld for FakeWorld {
         Box::pin(ready(end))
     }
 
-    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let known = self.requests.lock().unwrap();
         known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
@@ -214,7 +216,7 @@ impl stub::StubClock for FakeWorld {
         Time(1_800_000_000_000_000)
     }
 
-    fn expiry_clock(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
         let clock_us = self.newest.lock().unwrap().clock_us;
         ClusterAndWallTime { clock_us, wall: stub::StubClock::now(self) }
     }
@@ -249,12 +251,15 @@ impl stub::StubSecrets for FakeWorld {
         Ok(SealedSecret { text: format!("sealed {}", sha256_hex(&value.to_string())), digest })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
         let hash = sha256_hex(&format!("{purpose} of {subject}"));
-        DerivedSecret { hash, nonce: "nonce".to_owned() }
+        DerivedSecretHashAndNonce { hash, nonce: "nonce".to_owned() }
     }
 
-    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+    fn check_certificate(
+        &self,
+        offer: &CertificateCheckRequest,
+    ) -> Result<CheckedCertificate, JobError> {
         if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
             return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
         }
@@ -292,7 +297,7 @@ impl stub::StubHistory for FakeWorld {
         Ok(None)
     }
 
-    fn last_success(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
+    fn previous_successful_job(&self, _: &Seen) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 
@@ -324,7 +329,7 @@ impl stub::StubCluster for FakeWorld {
         json!({"ok": true})
     }
 
-    fn wait_published(&self, node: u32, _: u64, _: u64) -> BoxFuture<'static, bool> {
+    fn wait_for_config_published(&self, node: u32, _: u64, _: u64) -> BoxFuture<'static, bool> {
         Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
     }
 
@@ -337,7 +342,7 @@ impl stub::StubCluster for FakeWorld {
         Box::pin(ready(Ok(())))
     }
 
-    fn collect_debug(
+    fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {

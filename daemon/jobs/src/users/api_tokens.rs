@@ -75,21 +75,21 @@ pub(crate) static REVOKE: Job = Job {
         description: "Every node refuses the token from then on, and ends its open connections.",
         params: &[NAME, USER],
         examples: &[r#"{"username": "alice", "name": "ci"}"#],
-        state_check: |state, caller, params| token_to_revoke(state, caller, params).map(drop),
+        state_check: |state, caller, params| find_token_to_revoke(state, caller, params).map(drop),
         ..BASE
     },
     run: |run| Box::pin(async move { token_revoke(&run) }),
 };
 
 /// Whether a call would give somebody a new way to log in, which an API token may not do.
-pub fn changes_credentials(job: &str, params: &Params) -> bool {
+pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
         "token_create" | "user_passwd" => true,
         "user_create" | "user_modify" => params.contains_key("password"),
         "schedule_add" => {
             let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
             let given = params.get("params").and_then(Value::as_object);
-            scheduled != job && changes_credentials(scheduled, given.unwrap_or(&Params::new()))
+            scheduled != job && job_creates_credentials(scheduled, given.unwrap_or(&Params::new()))
         }
         _ => false,
     }
@@ -100,7 +100,11 @@ fn name_param(params: &Params) -> &str {
 }
 
 /// The user whose token the call is about.
-fn owner<'a>(state: &State, caller: &'a str, params: &'a Params) -> Result<&'a str, RpcError> {
+fn resolve_token_owner<'a>(
+    state: &State,
+    caller: &'a str,
+    params: &'a Params,
+) -> Result<&'a str, RpcError> {
     let user = params.get(USER.name).and_then(Value::as_str).unwrap_or(caller);
     if user != caller && !state.may_issue_permits(caller) {
         let text = "only root and exaadm manage the tokens of other users";
@@ -123,7 +127,7 @@ fn check_new_token(
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<u64, RpcError> {
-    let user = owner(state, caller.user, params)?;
+    let user = resolve_token_owner(state, caller.user, params)?;
     if !state.is_user_enabled(user) {
         return Err(RpcError::invalid(
             USER.name,
@@ -152,7 +156,7 @@ fn check_new_token(
     }
 }
 
-fn describe((id, token): (&str, &ApiToken)) -> Value {
+fn describe_token((id, token): (&str, &ApiToken)) -> Value {
     let ApiToken { name, user, issuer, until, last_used, .. } = token;
     json!({
         "id": id, "name": name, "user": user, "issuer": issuer,
@@ -162,8 +166,8 @@ fn describe((id, token): (&str, &ApiToken)) -> Value {
 
 fn token_create(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
-    let ttl_s = check_new_token(&state, run.principal(), run.params())?;
-    let user = owner(&state, run.caller(), run.params())?;
+    let ttl_s = check_new_token(&state, run.caller_and_time(), run.params())?;
+    let user = resolve_token_owner(&state, run.caller(), run.params())?;
     users::forbid_others_changing_root(run, user)?;
     // The read makes the plan stale if the account is disabled or replaced meanwhile.
     run.last_change_revision(&users::user_path(user));
@@ -181,7 +185,7 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
         until: lasts_us.map(|lasts_us| Time(created.0.saturating_add_unsigned(lasts_us))),
         last_used: None,
     };
-    let mut output = describe((&id, &token));
+    let mut output = describe_token((&id, &token));
     output["token"] = json!({"secret": "withheld"});
     run.add_state_write(PlannedStateWrite::ApiToken { id, token: Box::new(token) });
     Ok(output)
@@ -190,18 +194,18 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
 fn token_list(run: &Run) -> Value {
     let state = run.state();
     let sees_all = state.may_issue_permits(run.caller());
-    let mut tokens = Vec::from_iter(valid_tokens(&state, run.principal()));
+    let mut tokens = Vec::from_iter(valid_tokens(&state, run.caller_and_time()));
     tokens.retain(|(_, token)| sees_all || token.user == run.caller());
     tokens.sort_by_key(|(_, token)| (&token.user, &token.name));
-    tokens.into_iter().map(describe).collect()
+    tokens.into_iter().map(describe_token).collect()
 }
 
-fn token_to_revoke<'a>(
+fn find_token_to_revoke<'a>(
     state: &'a State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
-    let user = owner(state, caller.user, params)?;
+    let user = resolve_token_owner(state, caller.user, params)?;
     let name = name_param(params);
     // A token that has expired only by a wrong clock would work again, so it counts too.
     let own = || state.api_tokens.iter().filter(|(_, token)| token.user == user);
@@ -214,12 +218,12 @@ fn token_to_revoke<'a>(
 
 fn token_revoke(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
-    let (id, token) = token_to_revoke(&state, run.principal(), run.params())?;
+    let (id, token) = find_token_to_revoke(&state, run.caller_and_time(), run.params())?;
     let schedules = state.config.get_by_segments(&[tiebeam_core::schedules::SECTION]);
     let mut schedules = schedules.and_then(|it| it.as_map()).into_iter().flat_map(|it| it.iter());
     if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
         run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
     }
     run.add_state_write(PlannedStateWrite::ApiTokenRevoke { id: id.to_owned() });
-    Ok(describe((id, token)))
+    Ok(describe_token((id, token)))
 }

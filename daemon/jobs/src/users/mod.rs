@@ -149,7 +149,7 @@ pub(crate) fn forbid_others_changing_root(run: &Run, user: &str) -> Result<(), J
 
 /// Returns the error that [`forbid_others_changing_root`] would give for a job with these
 /// parameters, if any.
-pub(crate) fn root_guard_error(
+pub(crate) fn predict_root_change_refusal(
     state: &State,
     caller: &str,
     job: &str,
@@ -174,7 +174,7 @@ pub(crate) fn check_password_length(params: &Params, name: &str) -> Result<(), R
 
 /// Whether the string disables password login: it is empty, `*`, or a precomputed hash that is
 /// locked as in /etc/shadow.
-pub(crate) fn disables_password(run: &Run, text: &str) -> bool {
+pub(crate) fn is_no_password_marker(run: &Run, text: &str) -> bool {
     matches!(text, "" | "*") || is_locked_hash(text, run.bool_param("encode_passwd", true))
 }
 

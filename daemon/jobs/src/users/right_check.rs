@@ -35,13 +35,13 @@ pub(crate) static JOB: Job = Job {
             r#"{"job": "config_set"}"#,
             r#"{"job": "user_passwd", "username": "alice", "params": {"username": "alice"}}"#,
         ],
-        state_check: |state, _, params| job_to_check(state, params).map(drop),
+        state_check: |state, _, params| find_job_from_params(state, params).map(drop),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(right_check(run)),
 };
 
-fn job_to_check(state: &State, params: &Params) -> Result<&'static Job, RpcError> {
+fn find_job_from_params(state: &State, params: &Params) -> Result<&'static Job, RpcError> {
     let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
     let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
     job.ok_or_else(|| {
@@ -58,14 +58,14 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(text.to_owned()));
     }
     let name = run.str_param("job").unwrap_or_default();
-    let job = job_to_check(&state, run.params())?;
+    let job = find_job_from_params(&state, run.params())?;
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
-    let guarded = users::root_guard_error(&state, user, name, params);
+    let guarded = users::predict_root_change_refusal(&state, user, name, params);
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
-    let principal = CallingUserAndTime { user, ..run.principal() };
+    let principal = CallingUserAndTime { user, ..run.caller_and_time() };
     let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),

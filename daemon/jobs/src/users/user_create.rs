@@ -92,7 +92,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
         let text = format!("the user {name} exists already; user_modify changes it");
         return Err(JobError::Failed(text));
     }
-    if let Some(other) = user_with_id(&run, id) {
+    if let Some(other) = find_user_by_id(&run, id) {
         return Err(JobError::Failed(format!("the user id {id} belongs to {other}")));
     }
     let entry = json!({
@@ -105,7 +105,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     run.set_config(&at, entry)?;
     match run.str_param("password") {
         None => Ok(issue_one_time_secret(&run, name)),
-        Some(text) if users::disables_password(&run, text) => Ok(Value::Null),
+        Some(text) if users::is_no_password_marker(&run, text) => Ok(Value::Null),
         Some(_) => {
             let hash = users::hash_password_param(&run).await?;
             users::set_password_hash(&run, name, hash)?;
@@ -114,7 +114,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     }
 }
 
-fn user_with_id(run: &Run, id: i64) -> Option<String> {
+fn find_user_by_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
     let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
     let has_id =

@@ -53,7 +53,8 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     let given = run.str_param("one_time_secret").unwrap_or_default();
     let state = run.state();
     let credential = state.credentials.get(name);
-    let hash = credential.and_then(|credential| credential.one_time_hash(run.principal().now));
+    let hash =
+        credential.and_then(|credential| credential.one_time_hash(run.caller_and_time().now));
     if hash != Some(&hex_sha256(given)) {
         // Use the same message for every cause, because the caller is not authenticated.
         return Err(JobError::Declined(

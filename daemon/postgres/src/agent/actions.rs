@@ -1,21 +1,21 @@
 //! Performs the actions that the agent's rules have chosen, on the server and its directory.
 
 use super::PostgresAgent;
-use crate::control_file::ControlFile;
-use crate::daemon_pipes::AgentDaemonPipes;
+use crate::agent_stdio::AgentDaemonPipes;
+use crate::control_file::PostgresControlFile;
+use crate::copy_from_primary::StandbyResync;
 use crate::instance_directory::remove_tree;
-use crate::primary_connection::PrimaryDataCopy;
 use crate::programs::PostgresPrograms;
-use crate::psql_session::{local_psql, sql_literal};
-use crate::server_log::ServerLogOffset;
+use crate::psql_session::{local_psql_command, sql_literal};
+use crate::server_log::PostgresLogOffset;
 use crate::server_process::send_signal;
 use crate::wal_archiver::{self, WalArchiveMode};
 use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
-use tiebeam_databases::agent_rules::observation::{
-    InstanceObservation, OldDataDisposal, PostgresAgentAction, ReplicationSettings,
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation, ReplicationSettings,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
@@ -24,7 +24,7 @@ const SEGMENT_SWITCH_DELAY: Duration = Duration::from_secs(3);
 const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl PostgresAgent {
-    pub(super) fn perform(
+    pub(super) fn perform_action(
         &mut self,
         action: &PostgresAgentAction,
         input: &PostgresAgentInput,
@@ -32,7 +32,7 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         match action {
             PostgresAgentAction::InstallSeed => {
-                let seed = self.directory.seed(&input.spec.failover.seed);
+                let seed = self.directory.staged_data_path(&input.spec.failover.seed);
                 self.directory.set_data_aside()?;
                 self.directory.rename(&seed, &self.directory.data)
             }
@@ -43,7 +43,9 @@ impl PostgresAgent {
                 self.stop_server(true, pipes)
             }
             PostgresAgentAction::StopImmediately => self.stop_server(false, pipes),
-            PostgresAgentAction::Configure(settings) => self.configure(input, settings.clone()),
+            PostgresAgentAction::Configure(settings) => {
+                self.apply_replication_settings(input, settings.clone())
+            }
             PostgresAgentAction::StopWalReceiver => {
                 let pid = self.session.as_ref().and_then(|session| session.wal_receiver);
                 pid.into_iter().for_each(|pid| send_signal(pid, nix::sys::signal::SIGTERM));
@@ -57,11 +59,11 @@ impl PostgresAgent {
                 self.promoted = Some(Instant::now());
                 timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
                 if input.archive.is_some() {
-                    self.configure(input, self.settings.clone())?;
+                    self.apply_replication_settings(input, self.settings.clone())?;
                     let fork = WalPosition { timeline: *from, ..input.spec.failover.fork };
-                    wal_archiver::mark_unarchived(&self.directory.data, fork)?;
+                    wal_archiver::requeue_wal_for_archiving(&self.directory.data, fork)?;
                 }
-                self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
+                self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
             }
             PostgresAgentAction::RestartWithLowerLimits => {
                 self.stop_server(true, pipes)?;
@@ -69,7 +71,7 @@ impl PostgresAgent {
             }
             PostgresAgentAction::SetSuperuserPassword => {
                 let password = sql_literal(&input.superuser_password);
-                self.execute(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD {password}"))?;
+                self.execute_sql(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD {password}"))?;
                 self.rules.metadata.has_superuser_password = true;
                 Ok(())
             }
@@ -78,17 +80,19 @@ impl PostgresAgent {
                 self.start_checkpoint(*generation, input)
             }
             PostgresAgentAction::Rewind => {
-                let result = self.data_copy(input).rewind(pipes);
+                let result = self.standby_resync(input).rewind(pipes);
                 match &result {
-                    Ok(()) => self.rules.note_copy_finished(&input.spec),
+                    Ok(()) => self.rules.record_resync_finished(&input.spec),
                     Err(failure) if failure.left_data_intact() => {
-                        self.rules.note_rewind_not_begun()
+                        self.rules.record_early_rewind_failure()
                     }
                     Err(_) => {}
                 }
                 self.save_metadata().and(result.map_err(|failure| failure.message))
             }
-            PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
+            PostgresAgentAction::Rebuild(disposal) => {
+                self.rebuild_from_primary(*disposal, input, pipes)
+            }
         }
     }
 
@@ -99,27 +103,27 @@ impl PostgresAgent {
         pipes: &mut AgentDaemonPipes,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
-        self.use_version(self.directory.data_version().unwrap_or(input.version), input)?;
-        server_config::write_access_files(&self.directory, &self.system_user)?;
-        self.configure(input, settings.clone())?;
-        self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
-        let mut control = ControlFile::read(&self.directory.data, &self.programs)?;
+        self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
+        server_config::write_hba_and_certificate(&self.directory, &self.system_user)?;
+        self.apply_replication_settings(input, settings.clone())?;
+        self.log_offset = PostgresLogOffset::at_end(&self.directory.logs);
+        let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
         // Data that was found stale must not add WAL to a timeline that has gone on.
         let is_stale = self.rules.metadata.raft_id == 0;
         if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
             crash_recovery::run(&self.directory, &self.programs, pipes);
-            control = ControlFile::read(&self.directory.data, &self.programs)?;
+            control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
         }
         self.server.start_as_standby(&self.directory, &self.programs, input, &control)
     }
 
     /// Each timeline has its own copy of the current WAL segment, and PostgreSQL removes WAL only
     /// by segment number. Without this switch, a quiet database would grow with each election.
-    pub(super) fn switch_segment_after_promotion(&mut self, seen: &InstanceObservation) {
-        let is_primary = seen.poll().is_some_and(|poll| !poll.in_recovery);
+    pub(super) fn switch_wal_after_promotion(&mut self, seen: &PostgresAgentObservation) {
+        let is_primary = seen.last_poll_result().is_some_and(|poll| !poll.in_recovery);
         if self.promoted.take_if(|at| is_primary && at.elapsed() > SEGMENT_SWITCH_DELAY).is_some() {
             // After an error, the segment is left when it is full.
-            let _ = self.execute("SELECT pg_switch_wal()");
+            let _ = self.execute_sql("SELECT pg_switch_wal()");
         }
     }
 
@@ -133,18 +137,18 @@ impl PostgresAgent {
         }
     }
 
-    fn data_copy<'a>(&'a self, input: &'a PostgresAgentInput) -> PrimaryDataCopy<'a> {
-        PrimaryDataCopy { directory: &self.directory, programs: &self.programs, input }
+    fn standby_resync<'a>(&'a self, input: &'a PostgresAgentInput) -> StandbyResync<'a> {
+        StandbyResync { directory: &self.directory, programs: &self.programs, input }
     }
 
-    fn execute(&mut self, statement: &str) -> Result<(), String> {
+    fn execute_sql(&mut self, statement: &str) -> Result<(), String> {
         let mut session = self.session.take().ok_or("the agent has no session")?;
         session.execute(statement)?;
         self.session = Some(session);
         Ok(())
     }
 
-    pub(super) fn configure(
+    pub(super) fn apply_replication_settings(
         &mut self,
         input: &PostgresAgentInput,
         settings: ReplicationSettings,
@@ -153,7 +157,11 @@ impl PostgresAgent {
     }
 
     /// Switches to the programs of another major version, after an upgrade or a restore.
-    fn use_version(&mut self, version: u32, input: &PostgresAgentInput) -> Result<(), String> {
+    fn select_major_version(
+        &mut self,
+        version: u32,
+        input: &PostgresAgentInput,
+    ) -> Result<(), String> {
         if version != self.version {
             self.programs = PostgresPrograms::find(&input.settings, version)?;
             self.version = version;
@@ -171,7 +179,7 @@ impl PostgresAgent {
         if input.spec.running {
             let _ = self.write_config(input, self.settings.clone(), WalArchiveMode::Keep);
         } else {
-            let _ = self.execute(crate::backup::MARKER_COMMIT);
+            let _ = self.execute_sql(crate::backup::MARKER_COMMIT);
         }
     }
 
@@ -187,7 +195,7 @@ impl PostgresAgent {
         let was_sending = matches!(self.archive_mode, Some(WalArchiveMode::Send(..)));
         if was_sending && self.archive_mode.as_ref() != Some(&archive_mode) {
             // A push to a store that hangs would block the archiver.
-            self.server.kill_all("pgbackrest");
+            self.server.kill_by_program("pgbackrest");
         }
         self.archive_mode = Some(archive_mode);
         self.settings = settings;
@@ -201,10 +209,12 @@ impl PostgresAgent {
         input: &PostgresAgentInput,
     ) -> Result<(), String> {
         self.cancel_checkpoint();
-        let mut command = local_psql(&self.programs, &self.directory.sockets, input.port);
+        let mut command = local_psql_command(&self.programs, &self.directory.sockets, input.port);
         let psql = command.args(["--command", "CHECKPOINT"]).spawn();
-        self.checkpoint =
-            Some((generation, Some(psql.map_err(crate::cannot("run", "psql".as_ref()))?)));
+        self.checkpoint = Some((
+            generation,
+            Some(psql.map_err(crate::format_path_error("run", "psql".as_ref()))?),
+        ));
         Ok(())
     }
 
@@ -214,31 +224,31 @@ impl PostgresAgent {
             return;
         }
         let deadline = Instant::now() + STOP_CHECKPOINT_TIMEOUT;
-        while self.checkpoint_progress().is_some_and(|checkpoint| !checkpoint.is_done)
+        while self.poll_checkpoint().is_some_and(|checkpoint| !checkpoint.is_done)
             && Instant::now() < deadline
             && !pipes.input.spec.stop_immediately
         {
-            pipes.pause();
+            pipes.wait_with_heartbeat();
         }
     }
 
     fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
         self.close_sessions();
-        let stopped = self.server.stop(is_fast, &mut || pipes.pause());
+        let stopped = self.server.stop(is_fast, &mut || pipes.wait_with_heartbeat());
         let _ = self.segment_copy.take().map(std::thread::JoinHandle::join);
         stopped
     }
 
-    fn rebuild(
+    fn rebuild_from_primary(
         &mut self,
-        disposal: OldDataDisposal,
+        disposal: OldDataDirectoryPolicy,
         input: &PostgresAgentInput,
         pipes: &mut AgentDaemonPipes,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
-        self.use_version(input.version, input)?;
-        let copy = self.data_copy(input).base_backup(pipes);
-        let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
+        self.select_major_version(input.version, input)?;
+        let copy = self.standby_resync(input).base_backup(pipes);
+        let needs_room = disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
             && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
         let copy = copy.map_err(|failure| failure.message);
         if copy.is_err() && !needs_room {
@@ -246,7 +256,7 @@ impl PostgresAgent {
         }
         self.rules.metadata.is_incomplete = true;
         self.save_metadata()?;
-        if disposal == OldDataDisposal::SetAside {
+        if disposal == OldDataDirectoryPolicy::SetAside {
             self.directory.set_data_aside()?;
         }
         let old = self.directory.root.join("data.old");
@@ -256,7 +266,7 @@ impl PostgresAgent {
         }
         let installed = copy.and_then(|copy| self.directory.rename(&copy, &self.directory.data));
         if installed.is_ok() {
-            self.rules.note_copy_finished(&input.spec);
+            self.rules.record_resync_finished(&input.spec);
             self.save_metadata()?;
         }
         // Removing a large directory takes long, and the instance need not wait for it.

@@ -5,25 +5,27 @@
 
 mod actions;
 
-use crate::daemon_pipes::AgentDaemonPipes;
+use crate::agent_stdio::AgentDaemonPipes;
+use crate::copy_from_primary::PrimaryReadinessCheck;
 use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
-use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
-use crate::primary_connection::PrimaryReadinessCheck;
+use crate::instance_directory::{PostgresInstanceDirectory, disk_path, remove_tree};
 use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
-use crate::server_log::{ServerLogOffset, append_agent_log};
+use crate::server_log::{PostgresLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
 use crate::wal_archiver::{WalArchiveMode, WalArchiverMonitor};
 use crate::{control_file, server_config, system_user, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::{InstanceRole, InstanceStatus, PostgresAgentInput};
-use tiebeam_databases::agent_rules::observation::{
-    InstanceObservation, PostgresAgentAction, PostgresServerState, ReadyPrimaryCheck,
-    ReplicationSettings, RequestedCheckpoint,
+use tiebeam_databases::agent_protocol::{
+    PostgresAgentInput, PostgresInstanceRole, PostgresInstanceStatus,
 };
-use tiebeam_databases::agent_rules::{InstanceMetadata, PostgresAgentRules};
+use tiebeam_databases::agent_rules::observations_and_actions::{
+    PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
+    PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
+};
+use tiebeam_databases::agent_rules::{PostgresAgentStateMachine, PostgresDataMetadata};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The poll interval for [`CHANGE_DURATION`] after an action or a new input.
@@ -34,13 +36,13 @@ const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
 const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 struct PostgresAgent {
-    directory: InstanceDirectory,
+    directory: PostgresInstanceDirectory,
     programs: PostgresPrograms,
     /// The major version of `programs`.
     version: u32,
     system_user: String,
-    rules: PostgresAgentRules,
-    saved_metadata: InstanceMetadata,
+    rules: PostgresAgentStateMachine,
+    saved_metadata: PostgresDataMetadata,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
     /// Whether an ordinary session has ended on the running server, which may be full.
@@ -54,9 +56,9 @@ struct PostgresAgent {
     /// The last checkpoint, with its `psql` while it runs.
     checkpoint: Option<(u64, Option<Child>)>,
     primary_check: PrimaryReadinessCheck,
-    ready_primary: Option<ReadyPrimaryCheck>,
+    ready_primary: Option<PrimaryReadinessCheckResult>,
     disk: InstanceDiskMonitor,
-    log_offset: ServerLogOffset,
+    log_offset: PostgresLogOffset,
     /// The error of the last action, if it failed.
     action_error: Option<String>,
     /// The time since which a server that accepts connections has not answered.
@@ -77,18 +79,18 @@ pub(crate) fn run_agent() -> Result<(), String> {
             Err(error) => error,
         };
         let spec = &pipes.input.spec;
-        pipes.send(InstanceStatus {
+        pipes.send(PostgresInstanceStatus {
             revision: spec.revision,
             epoch: spec.failover.epoch,
             // The data may only be out of reach, so no election may take it for lost.
             has_data: true,
-            role: InstanceRole::Failed,
+            role: PostgresInstanceRole::Failed,
             error: Some(error),
-            ..InstanceStatus::default()
+            ..PostgresInstanceStatus::default()
         });
         let retry_at = Instant::now() + Duration::from_secs(2);
         while Instant::now() < retry_at {
-            pipes.pause();
+            pipes.wait_with_heartbeat();
         }
         if pipes.is_daemon_gone {
             return Ok(());
@@ -119,18 +121,18 @@ impl PostgresAgent {
         system_user::become_user(&user)?;
         let programs = PostgresPrograms::find(&input.settings, input.version)?;
         let disk = disk_path(&input.settings, &input.disk)?;
-        let directory = InstanceDirectory::lock(&disk, &input.volume, &input.directory)?;
+        let directory = PostgresInstanceDirectory::lock(&disk, &input.volume, &input.directory)?;
         let metadata = directory.read_metadata()?;
         Ok(PostgresAgent {
             programs,
             version: input.version,
             system_user: user.name,
-            rules: PostgresAgentRules::new(metadata.clone()),
+            rules: PostgresAgentStateMachine::new(metadata.clone()),
             saved_metadata: metadata,
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
             has_session_ended: false,
-            settings: server_config::read_settings(&directory).unwrap_or_default(),
+            settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
             written_revision: None,
             archive_mode: None,
             archiver: WalArchiverMonitor::default(),
@@ -138,7 +140,7 @@ impl PostgresAgent {
             primary_check: PrimaryReadinessCheck::default(),
             ready_primary: None,
             disk: InstanceDiskMonitor::start(directory.root.clone()),
-            log_offset: ServerLogOffset::at_end(&directory.logs),
+            log_offset: PostgresLogOffset::at_end(&directory.logs),
             action_error: None,
             unanswered_since: None,
             set_aside: (Vec::new(), None),
@@ -150,7 +152,7 @@ impl PostgresAgent {
         })
     }
 
-    fn milliseconds_at(&self, instant: Instant) -> u64 {
+    fn ms_since_start(&self, instant: Instant) -> u64 {
         let elapsed = instant.saturating_duration_since(self.started);
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
@@ -162,19 +164,25 @@ impl PostgresAgent {
         let action = self.rules.next_action(&input.spec, &seen);
         if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
             // Any write may hang now, and clients must not find the old primary meanwhile.
-            self.server.kill_processes();
+            self.server.kill_postgres_processes();
         }
         let saved = self.save_metadata();
         let mut status = self.status(&input, &seen);
         if let Err(error) = &saved {
-            status = InstanceStatus { report: None, error: Some(error.clone()), ..status };
+            status = PostgresInstanceStatus { report: None, error: Some(error.clone()), ..status };
             // A primary that has its standbys works on, although its metadata is behind.
-            if status.role != InstanceRole::Primary && status.role != InstanceRole::Stopped {
-                status.role = InstanceRole::Failed;
+            if status.role != PostgresInstanceRole::Primary
+                && status.role != PostgresInstanceRole::Stopped
+            {
+                status.role = PostgresInstanceRole::Failed;
             }
         }
         if matches!(action, Some(PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_))) {
-            status = InstanceStatus { role: InstanceRole::Rebuilding, error: None, ..status };
+            status = PostgresInstanceStatus {
+                role: PostgresInstanceRole::Rebuilding,
+                error: None,
+                ..status
+            };
         }
         pipes.send(status);
         if self.rules.needs_primary_check {
@@ -186,10 +194,10 @@ impl PostgresAgent {
         };
         let Some(action) = action.filter(|action| saved.is_ok() || is_stop(action)) else {
             self.refresh_config(&input, &seen);
-            self.switch_segment_after_promotion(&seen);
+            self.switch_wal_after_promotion(&seen);
             return false;
         };
-        let result = self.perform(&action, &input, pipes);
+        let result = self.perform_action(&action, &input, pipes);
         let outcome = result.as_ref().map_or_else(String::as_str, |()| "done");
         let line = format!("epoch {}: {action:?}: {outcome}", input.spec.failover.epoch);
         if line != self.last_log_line {
@@ -198,26 +206,26 @@ impl PostgresAgent {
         }
         let is_done = result.is_ok();
         self.action_error = result.err();
-        let now_ms = self.milliseconds_at(Instant::now());
+        let now_ms = self.ms_since_start(Instant::now());
         match action {
             _ if is_done => {}
             PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_) => {
-                self.rules.note_copy_failure(now_ms);
+                self.rules.record_resync_failure(now_ms);
             }
-            _ => self.rules.note_failure(now_ms),
+            _ => self.rules.record_server_failure(now_ms),
         }
         is_done
     }
 
     /// Follows changes that leave the role alone: new parameters, or the primary's new address.
-    fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) {
-        let Some(poll) = seen.poll() else { return };
+    fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &PostgresAgentObservation) {
+        let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
             || self.archive_mode != Some(WalArchiveMode::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
             // A failure shows at the next action that writes the file.
-            let _ = self.configure(input, self.settings.clone());
+            let _ = self.apply_replication_settings(input, self.settings.clone());
         }
     }
 
@@ -229,31 +237,39 @@ impl PostgresAgent {
         Ok(())
     }
 
-    fn observe(&mut self, input: &PostgresAgentInput, received: Instant) -> InstanceObservation {
-        let checkpoint = self.checkpoint_progress();
+    fn observe(
+        &mut self,
+        input: &PostgresAgentInput,
+        received: Instant,
+    ) -> PostgresAgentObservation {
+        let checkpoint = self.poll_checkpoint();
         let server = self.poll_server(input);
-        let now_ms = self.milliseconds_at(Instant::now());
+        let now_ms = self.ms_since_start(Instant::now());
         if let Some((epoch, flushed_lsn)) = self.primary_check.take_result() {
-            self.ready_primary = Some(ReadyPrimaryCheck { epoch, flushed_lsn, checked_ms: now_ms });
+            self.ready_primary =
+                Some(PrimaryReadinessCheckResult { epoch, flushed_lsn, checked_ms: now_ms });
         }
-        InstanceObservation {
+        PostgresAgentObservation {
             now_ms,
-            spec_received_ms: self.milliseconds_at(received),
+            spec_received_ms: self.ms_since_start(received),
             has_data_directory: self.directory.has_data(),
-            has_seed_directory: self.directory.seed(&input.spec.failover.seed).exists(),
+            has_seed_directory: self.directory.staged_data_path(&input.spec.failover.seed).exists(),
             server,
             settings: self.settings.clone(),
             checkpoint,
             ready_primary: self.ready_primary,
             has_disk_failed: self.disk.failure().is_some(),
             is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
-            free_bytes: self.disk.free_and_total().map(|[free, _]| free),
+            free_bytes: self.disk.latest_disk_space().map(|[free, _]| free),
             has_raised_limits: !input.spec.failover.writable
-                && control_file::has_raised_limits(&self.directory.data, &input.parameters),
+                && control_file::started_with_limit_overrides(
+                    &self.directory.data,
+                    &input.parameters,
+                ),
         }
     }
 
-    fn checkpoint_progress(&mut self) -> Option<RequestedCheckpoint> {
+    fn poll_checkpoint(&mut self) -> Option<RequestedPostgresCheckpoint> {
         let (generation, psql) = self.checkpoint.as_mut()?;
         match psql.as_mut().map(Child::try_wait) {
             None | Some(Ok(None)) => {}
@@ -263,7 +279,7 @@ impl PostgresAgent {
                 return None;
             }
         }
-        Some(RequestedCheckpoint { generation: *generation, is_done: psql.is_none() })
+        Some(RequestedPostgresCheckpoint { generation: *generation, is_done: psql.is_none() })
     }
 
     fn poll_server(&mut self, input: &PostgresAgentInput) -> PostgresServerState {
@@ -281,7 +297,9 @@ impl PostgresAgent {
             self.session = PsqlSession::connect(&self.programs, sockets, input.port, kind).ok();
         }
         let Some(session) = &mut self.session else {
-            return PostgresServerState::Unavailable { progress: self.server.replay_progress() };
+            return PostgresServerState::Unavailable {
+                progress: self.server.replay_segment_hash(),
+            };
         };
         match session.poll(&self.settings) {
             Ok(mut poll) if !self.server.is_suspended() => {
@@ -317,22 +335,26 @@ impl PostgresAgent {
         }
     }
 
-    fn status(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) -> InstanceStatus {
+    fn status(
+        &mut self,
+        input: &PostgresAgentInput,
+        seen: &PostgresAgentObservation,
+    ) -> PostgresInstanceStatus {
         let status = self.rules.status(&input.spec, seen);
-        let error = (status.role == InstanceRole::Failed).then(|| {
+        let error = (status.role == PostgresInstanceRole::Failed).then(|| {
             let hung = seen.is_server_hung.then(|| "PostgreSQL has not answered for 15 s".into());
             let known = self.disk.failure().or(hung).or_else(|| self.action_error.clone());
             let logged = known.or_else(|| self.log_offset.last_error(&self.directory.logs));
             logged.unwrap_or_else(|| "PostgreSQL ended without an error message".to_owned())
         });
         let copy_error =
-            self.action_error.clone().filter(|_| status.role == InstanceRole::Rebuilding);
+            self.action_error.clone().filter(|_| status.role == PostgresInstanceRole::Rebuilding);
         let error = error.or(copy_error).or(status.error.clone());
         let (_, scanned) = self.set_aside;
         if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
-            let found = self.directory.set_aside_directories();
+            let found = self.directory.list_obsolete_directories();
             // Old data goes only while the data that has replaced it is in use.
-            let is_in_use = status.role == InstanceRole::Standby || status.is_open;
+            let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
             let may_remove = is_in_use && !input.spec.failover.held;
             for (path, _) in found.iter().filter(|(_, has_expired)| *has_expired && may_remove) {
                 let _ = remove_tree(path);
@@ -343,8 +365,8 @@ impl PostgresAgent {
         if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
             self.archiver = WalArchiverMonitor::default();
         }
-        let is_archiving = status.role == InstanceRole::Primary && input.archive.is_some();
-        InstanceStatus {
+        let is_archiving = status.role == PostgresInstanceRole::Primary && input.archive.is_some();
+        PostgresInstanceStatus {
             archiver: is_archiving.then(|| self.archiver.status(&self.directory, status.epoch)),
             replay_lag_bytes: self.session.as_ref().and_then(|session| session.replay_lag_bytes),
             loaded: self.session.as_ref().and_then(|session| session.loaded.clone()),
@@ -352,7 +374,10 @@ impl PostgresAgent {
             directory: self.directory.root.clone(),
             error,
             // Whole MiB change less often, so fewer statuses are sent.
-            disk_bytes: self.disk.free_and_total().map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
+            disk_bytes: self
+                .disk
+                .latest_disk_space()
+                .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
             set_aside: self.set_aside.0.clone(),
             ..status
         }

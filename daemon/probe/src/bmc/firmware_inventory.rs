@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::{
-    BmcFirmwareInventory, FirmwareItem, FirmwarePollDepth, resource_id,
+    BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth, resource_id,
 };
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::probe_protocol::BmcSystem;
@@ -33,8 +33,9 @@ pub async fn read_inventory(
     if found.tasks.iter().all(|own| own.phase != BmcTaskPhase::Running) {
         bmc.read_manager(client).await?;
         if *depth == FirmwarePollDepth::Full {
-            read_update_conditions(client, &mut bmc, &mut found).await?;
-            bmc.vendor_profile().add_oem_system_details(bmc.resources(), described);
+            read_update_preconditions(client, &mut bmc, &mut found).await?;
+            bmc.vendor_profile()
+                .add_oem_system_details(bmc.vendor_detection_resources(), described);
         }
         let profile = bmc.vendor_profile();
         found.tasks.extend(
@@ -45,7 +46,7 @@ pub async fn read_inventory(
         let mut resources = read_installed_firmware(client, &bmc).await?;
         let spare = profile.inactive_item_paths(&bmc.manager, &resources);
         resources.retain(|(path, _)| !spare.contains(path));
-        found.items = FirmwareItem::from_resources(profile, &resources, path, &systems);
+        found.items = FirmwareInventoryItem::from_resources(profile, &resources, path, &systems);
     }
     found
         .tasks
@@ -55,7 +56,7 @@ pub async fn read_inventory(
 }
 
 /// Reads the conditions that decide whether and how the BMC can receive an image.
-async fn read_update_conditions(
+async fn read_update_preconditions(
     client: &mut RedfishClient<'_>,
     bmc: &mut BmcUpdateService<'_>,
     found: &mut BmcFirmwareInventory,
@@ -64,22 +65,23 @@ async fn read_update_conditions(
     let profile = bmc.vendor_profile();
     let protocols =
         allowed_parameter_values(client, bmc.simple_update_action(), "TransferProtocol").await?;
-    found.obstacle = download_blocker(bmc, &protocols);
+    found.obstacle = image_download_obstacle(bmc, &protocols);
     if bmc.service["ServiceEnabled"] != false && image_upload::supports_upload(&bmc.service) {
         found.needs_upload = found.obstacle.take().is_some();
     }
     found.obstacle =
-        profile.update_obstacle(&protocols).map(str::to_owned).or(found.obstacle.take());
+        profile.reason_update_unsupported(&protocols).map(str::to_owned).or(found.obstacle.take());
     let times =
         &bmc.simple_update_action()["@Redfish.OperationApplyTimeSupport"]["SupportedValues"];
     let can_apply_at_once =
         found.needs_upload || json_array_strings(times).any(|time| time == "Immediate");
     found.restarts_host_itself = profile.restarts_host_itself() && can_apply_at_once;
-    found.schedules = profile.staged_components().to_vec();
-    found.can_clear_queue = profile.clear_queue_request(bmc.resources(), false).is_some();
+    found.schedules = profile.components_flashed_on_reboot().to_vec();
+    found.can_clear_queue =
+        profile.clear_queue_request(bmc.vendor_detection_resources(), false).is_some();
     found.clock_ahead_s = clock_ahead_s(&bmc.manager).unwrap_or(0);
     let own_chassis = sanitized_string(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
-    match failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
+    match find_failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
         Ok(failed) => found.defect = failed,
         Err(failure) => {
             found.warning = Some(format!("the power supplies cannot be read: {}", failure.why))
@@ -131,7 +133,7 @@ async fn read_installed_firmware(
 }
 
 /// The reason why the BMC cannot download an image from a node.
-fn download_blocker(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
+fn image_download_obstacle(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())
     } else if bmc.simple_update_path().is_none() {
@@ -149,7 +151,7 @@ fn has_critical_health(part: &Value) -> bool {
         && [&status["Health"], &status["HealthRollup"]].iter().any(|word| *word == "Critical")
 }
 
-async fn failed_power_supply(
+async fn find_failed_power_supply(
     client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
 ) -> Result<Option<String>, DeviceCheckFailure> {

@@ -39,12 +39,12 @@ pub async fn send_update_request(
     bmc.read_manager(client).await?;
     let request = match update {
         BmcFirmwareUpdateRequest::Fetch { url, item, at_once } => {
-            simple_update_request(client, &bmc, url, item, *at_once).await?
+            build_simple_update_request(client, &bmc, url, item, *at_once).await?
         }
         BmcFirmwareUpdateRequest::Upload(upload) => {
             image_upload::build_upload_request(client, &bmc, upload).await?
         }
-        BmcFirmwareUpdateRequest::RestartBmc => bmc_restart_request(client, &bmc).await?,
+        BmcFirmwareUpdateRequest::RestartBmc => build_bmc_restart_request(client, &bmc).await?,
         BmcFirmwareUpdateRequest::Withdraw { task } => {
             let phase = redfish_tasks::read_task(client, &bmc, task).await?.map(|task| task.phase);
             if phase != Some(BmcTaskPhase::Staged) {
@@ -54,7 +54,8 @@ pub async fn send_update_request(
             PreparedBmcRequest::Delete(task.clone())
         }
         BmcFirmwareUpdateRequest::ClearQueue { force } => {
-            let action = bmc.vendor_profile().clear_queue_request(bmc.resources(), *force);
+            let action =
+                bmc.vendor_profile().clear_queue_request(bmc.vendor_detection_resources(), *force);
             let (path, body) = action.ok_or_else(action_not_offered_error)?;
             PreparedBmcRequest::Action(path, body)
         }
@@ -88,14 +89,14 @@ pub async fn send_update_request(
 
 /// Builds the request parameters that select the firmware component to update, in the vendor's
 /// format.
-pub async fn update_target_parameters(
+pub async fn build_target_parameters(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
     item_path: &str,
     is_upload: bool,
 ) -> Result<Value, DeviceCheckFailure> {
     let transfer = FirmwareTransferInputs {
-        resources: bmc.resources(),
+        resources: bmc.vendor_detection_resources(),
         item_path,
         item: &client.get(item_path).await?,
         allowed_targets: &allowed_parameter_values(client, bmc.simple_update_action(), "Targets")
@@ -103,7 +104,7 @@ pub async fn update_target_parameters(
         is_upload,
     };
     bmc.vendor_profile()
-        .update_target_parameters(transfer)
+        .build_update_target_parameters(transfer)
         .map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))
 }
 
@@ -121,7 +122,7 @@ fn task_path_from_response(answer: &Response<Value>) -> Option<String> {
 
 /// Builds a SimpleUpdate request. It contains only parameters that the action lists, because BMCs
 /// reject unknown ones.
-async fn simple_update_request(
+async fn build_simple_update_request(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
     url: &str,
@@ -131,7 +132,7 @@ async fn simple_update_request(
     let action = bmc.simple_update_action();
     let components = allowed_parameter_values(client, action, "UpdateComponent").await?;
     let mut body = if components.is_empty() {
-        update_target_parameters(client, bmc, item, false).await?
+        build_target_parameters(client, bmc, item, false).await?
     } else {
         let fitting = components.iter().filter(|one| resource_id(item).starts_with(*one)).max();
         let none = || {
@@ -155,7 +156,7 @@ async fn simple_update_request(
     ))
 }
 
-async fn bmc_restart_request(
+async fn build_bmc_restart_request(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
 ) -> Result<PreparedBmcRequest, DeviceCheckFailure> {

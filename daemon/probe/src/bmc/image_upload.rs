@@ -2,7 +2,7 @@
 //! never fully in memory.
 
 use super::firmware_requests::{
-    PreparedBmcRequest, action_not_offered_error, update_target_parameters,
+    PreparedBmcRequest, action_not_offered_error, build_target_parameters,
 };
 use super::redfish_client::{RedfishClient, RedfishRequestBody};
 use super::update_service::BmcUpdateService;
@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::ImageUpload;
+use tiebeam_devices::action_request::BmcImageUploadRequest;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tokio::io::AsyncReadExt;
@@ -30,7 +30,7 @@ pub fn supports_upload(service: &Value) -> bool {
 pub async fn build_upload_request(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
-    upload: &ImageUpload,
+    upload: &BmcImageUploadRequest,
 ) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
     let service = &bmc.service;
     let max_bytes = service["MaxImageSizeBytes"].as_u64();
@@ -46,7 +46,7 @@ pub async fn build_upload_request(
             streamed_file_payload(upload, kind, Default::default()).await?,
         ));
     };
-    let mut parameters = update_target_parameters(client, bmc, &upload.item, true).await?;
+    let mut parameters = build_target_parameters(client, bmc, &upload.item, true).await?;
     let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
     let time = if upload.at_once { "Immediate" } else { "OnReset" };
     if upload.at_once || json_array_strings(&offered["SupportedValues"]).any(|one| one == time) {
@@ -71,7 +71,7 @@ pub async fn build_upload_request(
 
 /// Streams the node's copy of the file, between the strings `before` and `after`.
 async fn streamed_file_payload(
-    upload: &ImageUpload,
+    upload: &BmcImageUploadRequest,
     kind: String,
     (before, after): (String, String),
 ) -> Result<RedfishRequestBody, DeviceCheckFailure> {

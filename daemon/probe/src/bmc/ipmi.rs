@@ -4,7 +4,7 @@
 //! give up on a dead BMC. This module therefore first checks with an unauthenticated request that
 //! the BMC responds.
 
-use super::{BmcContext, BmcOperation, BmcOperationReport};
+use super::{BmcOperation, BmcOperationContext, BmcOperationReport};
 use crate::concurrency_limits::with_socket_permit;
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{action_deadline, net};
@@ -26,7 +26,7 @@ const CIPHERS: [u8; 2] = [17, 3];
 const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.
-pub async fn check_presence(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
+pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
     with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
@@ -45,14 +45,14 @@ pub async fn check_presence(address: SocketAddr) -> Result<(), DeviceCheckFailur
 
 /// Performs one BMC operation over IPMI.
 pub async fn run_operation(
-    mut conversation: BmcContext<'_>,
+    mut conversation: BmcOperationContext<'_>,
 ) -> Result<BmcOperationReport, DeviceCheckFailure> {
     if !conversation.login.ipmi {
         return Err(
             DeviceCheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
         );
     }
-    check_presence(conversation.address).await?;
+    check_bmc_responds(conversation.address).await?;
     let (cipher, power) = read_power_state(&mut conversation).await?;
     let mut system =
         BmcSystem { power: Some(power.resulting_power_state().to_owned()), ..BmcSystem::default() };
@@ -84,11 +84,11 @@ pub async fn run_operation(
 }
 
 async fn run_ipmitool(
-    conversation: &BmcContext<'_>,
+    conversation: &BmcOperationContext<'_>,
     cipher: u8,
     args: &[&str],
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {
-    let BmcContext { address, login, operation: purpose, .. } = conversation;
+    let BmcOperationContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
     let mut command = subprocess::new_command("ipmitool");
@@ -105,7 +105,7 @@ async fn run_ipmitool(
 
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power_state(
-    conversation: &mut BmcContext<'_>,
+    conversation: &mut BmcOperationContext<'_>,
 ) -> Result<(u8, PowerRequest), DeviceCheckFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
@@ -187,7 +187,7 @@ impl IpmiLoginFailure {
 
 /// The machine's identity, from the BMC's system GUID and inventory.
 async fn read_identity(
-    conversation: &BmcContext<'_>,
+    conversation: &BmcOperationContext<'_>,
     cipher: u8,
 ) -> Result<HardwareIdentity, DeviceCheckFailure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;

@@ -18,7 +18,7 @@ const SHORT_PAUSES: [Duration; 3] =
 
 type BmcCredentialHash = [u8; 32];
 
-fn fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialHash {
+fn credential_fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialHash {
     Sha256::digest([&login.user, &login.secret, key].join("\0")).into()
 }
 
@@ -30,7 +30,7 @@ struct BmcLoginAttempts {
 }
 
 impl BmcLoginAttempts {
-    fn pause_after_denial(&self) -> Duration {
+    fn backoff_duration(&self) -> Duration {
         let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
         short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
     }
@@ -54,7 +54,7 @@ pub struct BmcLoginPacer {
 impl BmcLoginPacer {
     fn login_history_mut(&mut self, login: &DeviceCredential, key: &str) -> &mut BmcLoginAttempts {
         let has_worked = self.is_first_proven && self.histories.is_empty()
-            || self.accepted == Some(fingerprint(login, key));
+            || self.accepted == Some(credential_fingerprint(login, key));
         let new = || BmcLoginAttempts { has_worked, ..BmcLoginAttempts::default() };
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
@@ -68,9 +68,7 @@ impl BmcLoginPacer {
     ) -> Result<(), DeviceCheckFailure> {
         let history = self.login_history_mut(login, key);
         match &history.last_denial {
-            Some((when, failure))
-                if when.elapsed() < history.pause_after_denial().min(pause_max) =>
-            {
+            Some((when, failure)) if when.elapsed() < history.backoff_duration().min(pause_max) => {
                 Err(failure.clone())
             }
             _ => Ok(()),
@@ -80,7 +78,7 @@ impl BmcLoginPacer {
     pub fn record_accepted(&mut self, login: &DeviceCredential, key: &str) {
         *self.login_history_mut(login, key) =
             BmcLoginAttempts { has_worked: true, ..BmcLoginAttempts::default() };
-        self.accepted = Some(fingerprint(login, key));
+        self.accepted = Some(credential_fingerprint(login, key));
     }
 
     /// Records a denial and starts a pause. `detail` is empty or contains the rest of the BMC's
@@ -93,7 +91,7 @@ impl BmcLoginPacer {
     ) -> DeviceCheckFailure {
         let history = self.login_history_mut(login, key);
         history.denials_in_a_row += 1;
-        let pause = history.pause_after_denial();
+        let pause = history.backoff_duration();
         let remedy = match pause {
             PAUSE_AFTER_DENIAL => "credential_set ends the pause of 10 minutes".to_owned(),
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
@@ -124,7 +122,7 @@ mod tests {
             assert!(pacer.record_denied(&login, "key", "").is_login_denied());
             assert!(pacer.check_not_paused(&login, "key", PAUSE_AFTER_DENIAL).is_err());
             assert!(pacer.check_not_paused(&login, "key", Duration::ZERO).is_ok());
-            pacer.login_history_mut(&login, "key").pause_after_denial().as_secs()
+            pacer.login_history_mut(&login, "key").backoff_duration().as_secs()
         };
         (0..5).map(deny).collect()
     }

@@ -88,7 +88,7 @@ pub struct BmcOperationReport {
     pub receipt: BmcFirmwareUpdateResponse,
 }
 
-struct BmcContext<'a> {
+struct BmcOperationContext<'a> {
     target: &'a ProbeTarget,
     bmc: &'a BmcConnectionSettings,
     address: SocketAddr,
@@ -97,7 +97,7 @@ struct BmcContext<'a> {
     operation: BmcOperation<'a>,
 }
 
-impl BmcContext<'_> {
+impl BmcOperationContext<'_> {
     fn response_timeout(&self) -> Duration {
         Duration::from_secs(self.bmc.answer_s.unwrap_or(ANSWER_S).into())
     }
@@ -137,7 +137,7 @@ pub async fn check_reachable(bmc: &BmcConnectionSettings) -> DeviceCheckResult {
     let address = resolve_address(bmc).await?;
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
     match bmc.kind {
-        BmcProtocol::Ipmi => ipmi::check_presence(address).await?,
+        BmcProtocol::Ipmi => ipmi::check_bmc_responds(address).await?,
         BmcProtocol::Redfish => drop(with_socket_permit(tls::connect(bmc, address, limit)).await?),
     }
     check_result::ok_check_result()
@@ -172,7 +172,8 @@ pub async fn run_operation(
         || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));
     let mut has_retried = false;
     let report = loop {
-        let conversation = BmcContext { target, bmc, address, login, state: memory, operation };
+        let conversation =
+            BmcOperationContext { target, bmc, address, login, state: memory, operation };
         let report = match bmc.kind {
             BmcProtocol::Redfish => {
                 with_socket_permit(Box::pin(redfish::run_operation(conversation))).await

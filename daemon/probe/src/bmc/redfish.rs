@@ -4,7 +4,7 @@
 use super::redfish_client::RedfishClient;
 use super::update_service::BmcUpdateService;
 use super::{
-    BmcContext, BmcOperation, BmcOperationReport, firmware_inventory, firmware_requests,
+    BmcOperation, BmcOperationContext, BmcOperationReport, firmware_inventory, firmware_requests,
     redfish_tasks,
 };
 use crate::action_deadline;
@@ -31,12 +31,12 @@ const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 
 
 /// Performs one BMC operation over Redfish.
 pub async fn run_operation(
-    conversation: BmcContext<'_>,
+    conversation: BmcOperationContext<'_>,
 ) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
         BmcOperation::Discover => discover_systems(&mut client).await,
-        _ => operate_on_system(&mut client).await,
+        _ => run_system_operation(&mut client).await,
     };
     let bmc = Some(client.key_pin());
     client.close().await;
@@ -56,7 +56,7 @@ async fn discover_systems(
     Ok(report)
 }
 
-async fn operate_on_system(
+async fn run_system_operation(
     client: &mut RedfishClient<'_>,
 ) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let (path, resource) = find_system(client).await?;
@@ -81,7 +81,7 @@ async fn operate_on_system(
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
     }
     if client.conversation.operation == BmcOperation::Identify {
-        let task = Box::pin(running_update_task(client, &resource)).await;
+        let task = Box::pin(find_running_update_task(client, &resource)).await;
         (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
     }
     let mut report = BmcOperationReport::default();
@@ -105,7 +105,7 @@ async fn operate_on_system(
 }
 
 /// The name of a running task that writes firmware.
-async fn running_update_task(
+async fn find_running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
 ) -> Result<Option<String>, DeviceCheckFailure> {
@@ -125,7 +125,7 @@ async fn running_update_task(
 async fn find_system(
     client: &mut RedfishClient<'_>,
 ) -> Result<(String, Value), DeviceCheckFailure> {
-    let BmcContext { target, bmc, .. } = client.conversation;
+    let BmcOperationContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
     if let Some(path) = target.pins.system.as_ref().filter(is_selected)
         && let resource @ Value::Object(_) = client.get(path).await?
@@ -260,7 +260,7 @@ fn worst_health(status: &Value) -> Option<String> {
         .max_by_key(severity)
 }
 
-fn reset_action(system: &Value) -> &Value {
+fn system_reset_action(system: &Value) -> &Value {
     &system["Actions"]["#ComputerSystem.Reset"]
 }
 
@@ -268,7 +268,7 @@ async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
 ) -> Result<Vec<String>, DeviceCheckFailure> {
-    allowed_parameter_values(client, reset_action(system), "ResetType").await
+    allowed_parameter_values(client, system_reset_action(system), "ResetType").await
 }
 
 /// The allowed values of an action's parameter. Some vendors list them in the action, and others in
@@ -295,7 +295,7 @@ async fn send_power_request(
     to: PowerRequest,
     needed_s: u64,
 ) -> Result<String, DeviceCheckFailure> {
-    let Some(target_url) = reset_action(system)["target"].as_str() else {
+    let Some(target_url) = system_reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {
                 "the BMC offers only Chassis.Reset, which is not used: it switches every machine \
@@ -330,7 +330,7 @@ async fn send_power_request(
     };
     let message = format!("{kind}: {}", client.describe_response(&answer));
     if answer.status() == http::StatusCode::UNAUTHORIZED {
-        return Err(client.record_denial(&message));
+        return Err(client.record_login_denied(&message));
     }
     if FINAL_STATUSES.contains(&answer.status().as_u16()) {
         return Err(DeviceCheckFailureKind::Refused.into_failure(message));

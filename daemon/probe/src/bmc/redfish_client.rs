@@ -2,7 +2,7 @@
 //! of responses, and opens a Redfish session if needed.
 
 use super::redfish::ROOT;
-use super::{BmcContext, BmcOperation, tls};
+use super::{BmcOperation, BmcOperationContext, tls};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -70,7 +70,7 @@ struct KeyPinnedBmcConnection {
 
 /// A Redfish client for a BMC whose key is trusted.
 pub struct RedfishClient<'a> {
-    pub conversation: BmcContext<'a>,
+    pub conversation: BmcOperationContext<'a>,
     link: KeyPinnedBmcConnection,
 }
 
@@ -78,7 +78,7 @@ fn http_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn certificate_changed() -> DeviceCheckFailure {
+fn certificate_changed_error() -> DeviceCheckFailure {
     DeviceCheckFailureKind::Changed
         .into_failure("the BMC's certificate has changed; see device_trust")
 }
@@ -105,7 +105,7 @@ impl KeyPinnedBmcConnection {
         peer: tls::UntrustedTlsConnection,
     ) -> Result<(), DeviceCheckFailure> {
         if peer.key != self.key {
-            return Err(certificate_changed());
+            return Err(certificate_changed_error());
         }
         // Some firmware treats header names as case-sensitive.
         let handshake =
@@ -225,9 +225,9 @@ impl Drop for RedfishClient<'_> {
 impl<'a> RedfishClient<'a> {
     /// Connects, and fails unless the BMC's key is trusted to receive a password.
     pub async fn connect(
-        conversation: BmcContext<'a>,
+        conversation: BmcOperationContext<'a>,
     ) -> Result<RedfishClient<'a>, DeviceCheckFailure> {
-        let BmcContext { bmc, address, target, operation: purpose, .. } = conversation;
+        let BmcOperationContext { bmc, address, target, operation: purpose, .. } = conversation;
         let limit = conversation.response_timeout();
         let peer = tls::connect(bmc, address, limit).await?;
         let key = match (&target.pins.bmc, purpose) {
@@ -299,7 +299,7 @@ impl<'a> RedfishClient<'a> {
             answer = self.link.get_with_redirects(path).await?;
         }
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
+            StatusCode::UNAUTHORIZED => Err(self.record_login_denied("")),
             StatusCode::FORBIDDEN => {
                 let why = format!(
                     "the BMC's user may not read {path}: {}",
@@ -312,7 +312,7 @@ impl<'a> RedfishClient<'a> {
                 // The service root needs no login, so reading it does not prove that the credential
                 // is valid.
                 if path != ROOT {
-                    let BmcContext { state: memory, login, .. } = &mut self.conversation;
+                    let BmcOperationContext { state: memory, login, .. } = &mut self.conversation;
                     memory.logins.record_accepted(login, &self.link.key);
                 }
                 Ok(answer.into_body())
@@ -386,7 +386,7 @@ impl<'a> RedfishClient<'a> {
     pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         let answer = self.link.get_with_redirects(path).await?;
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
+            StatusCode::UNAUTHORIZED => Err(self.record_login_denied("")),
             StatusCode::SERVICE_UNAVAILABLE => {
                 Err(DeviceCheckFailureKind::Failed.into_failure("the BMC is busy"))
             }
@@ -403,7 +403,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Records that the BMC has denied the login, and returns the failure.
-    pub fn record_denial(&mut self, detail: &str) -> DeviceCheckFailure {
+    pub fn record_login_denied(&mut self, detail: &str) -> DeviceCheckFailure {
         self.conversation.state.logins.record_denied(
             self.conversation.login,
             &self.link.key,
@@ -440,8 +440,8 @@ impl<'a> RedfishClient<'a> {
             // Record a denied login even if the status is not 401. HTTP Basic has already been
             // denied, so the password may be wrong.
             return Err(match answer.status() {
-                StatusCode::UNAUTHORIZED => self.record_denial(""),
-                _ => self.record_denial(&format!(
+                StatusCode::UNAUTHORIZED => self.record_login_denied(""),
+                _ => self.record_login_denied(&format!(
                     "{sessions} answers {}",
                     self.describe_response(&answer)
                 )),

@@ -18,7 +18,7 @@ pub async fn read_task(
     bmc: &BmcUpdateService<'_>,
     path: &str,
 ) -> Result<Option<BmcTask>, DeviceCheckFailure> {
-    let lists = bmc.vendor_profile().job_collection_paths(bmc.resources());
+    let lists = bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources());
     let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
     for candidate in [path.to_owned()].into_iter().chain(jobs) {
         let resource = client.get_task(&candidate).await?;
@@ -54,7 +54,7 @@ pub async fn list_update_tasks(
     // `Tasks`.
     let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
     let mut paths = newest_task_paths(client, &service["Tasks"]).await?;
-    for list in bmc.vendor_profile().job_collection_paths(bmc.resources()) {
+    for list in bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources()) {
         let mut jobs = newest_task_paths(client, &json!({"@odata.id": list})).await?;
         if !jobs.is_empty() {
             jobs.retain(|job| paths.iter().all(|task| resource_id(task) != resource_id(job)));

@@ -61,13 +61,13 @@ impl<'a> BmcUpdateService<'a> {
         Ok(paths)
     }
 
-    pub fn resources(&self) -> VendorDetectionResources<'_> {
+    pub fn vendor_detection_resources(&self) -> VendorDetectionResources<'_> {
         let BmcUpdateService { root, system, service, manager, enclosure } = self;
         VendorDetectionResources { root, system, service, manager, enclosure }
     }
 
     pub fn vendor_profile(&self) -> &'static dyn VendorProfile {
-        vendor_profiles::detect_profile(self.resources())
+        vendor_profiles::detect_profile(self.vendor_detection_resources())
     }
 
     /// The Redfish SimpleUpdate action, which makes the BMC download an image.

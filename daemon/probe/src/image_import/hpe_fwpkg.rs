@@ -2,7 +2,8 @@
 
 use super::image_source::ImageSource;
 use super::{
-    add_image, default_image_name, import_described_files, read_description_file, unpack_archive,
+    add_image, default_image_name, import_from_json_description, read_description_file,
+    unpack_archive,
 };
 use serde_json::Value;
 use std::path::Path;
@@ -35,7 +36,9 @@ pub async fn import_fwpkg(
         (Ok(sidecar), _) if hpe_fwpkg::is_fwpkg_description(&read_json(&sidecar)?) => sidecar,
         // The sidecar is not in HPE's format, so treat it as an image description written by the
         // operator.
-        (Ok(sidecar), _) => return import_described_files(source, name, &sidecar, loaded).await,
+        (Ok(sidecar), _) => {
+            return import_from_json_description(source, name, &sidecar, loaded).await;
+        }
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));
             zip.fetch_file(inner.ok_or("the package lacks payload.json")?).await?

@@ -18,7 +18,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
-use tiebeam_devices::firmware::image_metadata::{self, PackagedImageDescription};
+use tiebeam_devices::firmware::image_description_parser::{self, PackagedImageDescription};
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImportRequest, FirmwareImportResult,
 };
@@ -39,7 +39,7 @@ pub async fn main() -> ExitCode {
         Ok(request) => import_images(&request).await,
         Err(_) => Err("this version cannot read the order".to_owned()),
     };
-    crate::action_progress::print_progress(json!(loaded));
+    crate::action_stdout::print_progress(json!(loaded));
     ExitCode::SUCCESS
 }
 
@@ -168,7 +168,7 @@ async fn import_file(
     // a known checksum and can be trusted.
     let nearby = if name.starts_with("http://") { &ImageSource::Empty } else { source };
     match extension(name).as_str() {
-        "json" => import_described_files(nearby, name, &file, loaded).await,
+        "json" => import_from_json_description(nearby, name, &file, loaded).await,
         "fwpkg" => hpe_fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
         "exe" => import_dell_package(request, source, name, &file, loaded).await,
         _ => import_archive(&file, loaded),
@@ -254,10 +254,10 @@ fn default_image_name(file: &FirmwareFileNameSizeHash, nth: usize, count: usize)
 }
 
 /// The descriptions in a file, each with the name of its image.
-fn parse_named_descriptions(
+fn parse_description_file(
     file: &FirmwareFileNameSizeHash,
 ) -> Result<Vec<(String, PackagedImageDescription)>, String> {
-    let all = image_metadata::parse_image_descriptions(&read_description_file(file)?)?;
+    let all = image_description_parser::parse_image_descriptions(&read_description_file(file)?)?;
     all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
     let count = all.len();
     let named = |(nth, one): (usize, PackagedImageDescription)| {
@@ -266,13 +266,13 @@ fn parse_named_descriptions(
     Ok((1..).zip(all).map(named).collect())
 }
 
-async fn import_described_files(
+async fn import_from_json_description(
     source: &ImageSource,
     name: &str,
     file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
-    for (image, PackagedImageDescription { file, fields, .. }) in parse_named_descriptions(file)? {
+    for (image, PackagedImageDescription { file, fields, .. }) in parse_description_file(file)? {
         add_image(
             loaded,
             image,
@@ -299,7 +299,7 @@ fn import_archive(
         };
         let read = entry
             .clone()
-            .and_then(|file| parse_named_descriptions(&file)?.into_iter().try_for_each(add_one));
+            .and_then(|file| parse_description_file(&file)?.into_iter().try_for_each(add_one));
         loaded.refused.extend(read.err().map(|why| (name.clone(), why)));
     }
     entries

@@ -34,13 +34,13 @@ pub fn unpack_package(package: &FirmwareFileNameSizeHash) -> Result<UnpackedFirm
     match reader.fill_buf().map_err(unreadable)? {
         [b'P', b'K', ..] => unpack_zip(reader).map_err(unreadable),
         [0xed, 0xab, 0xee, 0xdb, ..] => {
-            rpm_payload(reader).and_then(unpack_cpio).map_err(unreadable)
+            open_rpm_payload(reader).and_then(unpack_cpio).map_err(unreadable)
         }
         _ => Err(NO_DESCRIPTION.to_owned()),
     }
 }
 
-fn spool_entry(
+fn extract_archive_entry(
     entries: &mut UnpackedFirmwareFiles,
     name: &str,
     is_plain: bool,
@@ -72,14 +72,20 @@ fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<UnpackedFirmwareFi
         let mut entry = archive.by_index(at)?;
         let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
         if !entry.is_dir() {
-            spool_entry(&mut entries, &name, !entry.is_symlink(), entry.size(), &mut entry)?;
+            extract_archive_entry(
+                &mut entries,
+                &name,
+                !entry.is_symlink(),
+                entry.size(),
+                &mut entry,
+            )?;
         }
     }
     Ok(entries)
 }
 
 /// Skips an rpm's lead, signature and header, and returns the decompressed payload.
-fn rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
+fn open_rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
     reader.seek_relative(LEAD_BYTES)?;
     for alignment in [8, 1] {
         let mut head = [[0; 4]; 4];
@@ -108,7 +114,13 @@ fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<UnpackedFirmwareFiles> 
         }
         if kind != FileType::Directory {
             let bytes = reader.entry().file_size().into();
-            spool_entry(&mut entries, &name, kind == FileType::RegularFile, bytes, &mut reader)?;
+            extract_archive_entry(
+                &mut entries,
+                &name,
+                kind == FileType::RegularFile,
+                bytes,
+                &mut reader,
+            )?;
         }
         archive = reader.finish()?;
     }

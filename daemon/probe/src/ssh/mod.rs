@@ -73,11 +73,11 @@ const MESSAGES: [(&str, DeviceCheckFailureKind, &str); 12] = [
 ];
 
 /// A temporary file in the probe's directory, deleted on drop. It never holds a secret.
-struct ScratchFile(String);
+struct TempKnownHostsFile(String);
 
-impl ScratchFile {
-    fn new(content: &str) -> Result<ScratchFile, DeviceCheckFailure> {
-        let file = ScratchFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
+impl TempKnownHostsFile {
+    fn new(content: &str) -> Result<TempKnownHostsFile, DeviceCheckFailure> {
+        let file = TempKnownHostsFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
             Err(error) => Err(DeviceCheckFailureKind::Failed
@@ -98,7 +98,7 @@ impl ScratchFile {
     }
 }
 
-impl Drop for ScratchFile {
+impl Drop for TempKnownHostsFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
@@ -118,7 +118,7 @@ pub fn quote_command_line(argv: &[String]) -> String {
 
 /// Builds an ssh `KexAlgorithms` option that lists the key exchange algorithms that the site allows
 /// for `host`. `CHEAP_EXCHANGE`, which needs little CPU time, comes first if it is allowed.
-async fn cheap_key_exchange_option(host: &str) -> Option<String> {
+async fn kex_algorithms_option(host: &str) -> Option<String> {
     let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-G", "--", host]);
     let options =
@@ -142,7 +142,7 @@ async fn invoke_ssh(
             .get_or_compute(
                 &target.address.host,
                 fresh,
-                cheap_key_exchange_option(&target.address.host),
+                kex_algorithms_option(&target.address.host),
             )
             .await,
     );
@@ -181,7 +181,8 @@ pub async fn run_script(
         .ok_or_else(|| DeviceCheckFailureKind::Skipped.into_failure("the device has no ssh"))?;
     let mut ssh = subprocess::new_command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
-    let pin = target.pins.ssh.as_ref().map(|key| ScratchFile::new(&format!("{ALIAS} {key}\n")));
+    let pin =
+        target.pins.ssh.as_ref().map(|key| TempKnownHostsFile::new(&format!("{ALIAS} {key}\n")));
     let pin = pin.transpose()?;
     pin.iter().for_each(|file| file.use_as_known_hosts(&mut ssh));
     let mut user = config.user.as_ref();
@@ -212,7 +213,7 @@ pub async fn run_script(
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
 pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, DeviceCheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
-    let known = ScratchFile::new(&pinned.unwrap_or_default())?;
+    let known = TempKnownHostsFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
     known.use_as_known_hosts(&mut ssh);

@@ -3,7 +3,7 @@
 mod soap_session;
 
 use crate::action_deadline;
-use crate::action_progress::{DeviceActionCompletedResult, print_progress};
+use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity, ProbeTarget};

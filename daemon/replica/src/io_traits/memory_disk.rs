@@ -49,7 +49,7 @@ impl Rng for SeededRng {
 
 /// The fate of unsynced writes and renames in a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CrashMode {
+pub enum SimulatedCrashMode {
     /// Only the process died. All writes are still visible, but unsynced ones are still not
     /// durable.
     Kill,
@@ -88,7 +88,7 @@ struct MemFile {
 }
 
 impl MemFile {
-    fn save_durable_sectors(&mut self, from: usize, to: usize) {
+    fn save_sectors_for_undo(&mut self, from: usize, to: usize) {
         self.searched_len = self.searched_len.min(from);
         for sector in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
             self.lost.remove(&sector);
@@ -105,7 +105,7 @@ impl MemFile {
 
     fn write(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        self.save_durable_sectors(offset, end);
+        self.save_sectors_for_undo(offset, end);
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
         }
@@ -114,13 +114,13 @@ impl MemFile {
 
     fn set_len(&mut self, len: usize) {
         if len < self.bytes.len() {
-            self.save_durable_sectors(len, self.bytes.len());
+            self.save_sectors_for_undo(len, self.bytes.len());
         }
         self.bytes.resize(len, 0);
     }
 
     /// The bytes that no search has covered yet, with `overlap` bytes before them.
-    fn unsearched_bytes(&self, overlap: usize) -> &[u8] {
+    fn bytes_changed_since_search(&self, overlap: usize) -> &[u8] {
         let from =
             if self.searched_len < self.bytes.len() { self.searched_len } else { return &[] };
         &self.bytes[from.saturating_sub(overlap)..]
@@ -160,30 +160,30 @@ impl MemFile {
 }
 
 #[derive(Debug, Clone)]
-enum DirEntryChange {
+enum UnsyncedDirEntryChange {
     Set { path: String, inode: u64 },
     Move { from: String, to: String, inode: u64 },
     Unset { path: String },
 }
 
-impl DirEntryChange {
+impl UnsyncedDirEntryChange {
     fn folder(&self) -> &str {
-        let (DirEntryChange::Set { path, .. }
-        | DirEntryChange::Move { to: path, .. }
-        | DirEntryChange::Unset { path }) = self;
+        let (UnsyncedDirEntryChange::Set { path, .. }
+        | UnsyncedDirEntryChange::Move { to: path, .. }
+        | UnsyncedDirEntryChange::Unset { path }) = self;
         folder_of(path)
     }
 
     fn apply_to(&self, names: &mut BTreeMap<String, u64>) {
         match self {
-            DirEntryChange::Set { path, inode } => {
+            UnsyncedDirEntryChange::Set { path, inode } => {
                 names.insert(path.clone(), *inode);
             }
-            DirEntryChange::Move { from, to, inode } => {
+            UnsyncedDirEntryChange::Move { from, to, inode } => {
                 names.remove(from);
                 names.insert(to.clone(), *inode);
             }
-            DirEntryChange::Unset { path } => {
+            UnsyncedDirEntryChange::Unset { path } => {
                 names.remove(path);
             }
         }
@@ -199,7 +199,7 @@ struct MemDiskState {
     files: BTreeMap<u64, MemFile>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    unsynced_names: Vec<DirEntryChange>,
+    unsynced_names: Vec<UnsyncedDirEntryChange>,
     handles: BTreeMap<u64, (u64, String)>,
     next_number: u64,
     calls: DiskCallCounts,
@@ -236,7 +236,7 @@ impl MemDisk {
 
     /// Simulates a crash and a restart. Closes all handles, disarms injected faults, and treats
     /// unsynced writes according to `mode`.
-    pub fn crash_and_restart(&self, mode: CrashMode) {
+    pub fn crash_and_restart(&self, mode: SimulatedCrashMode) {
         let mut machine = self.lock();
         machine.handles.clear();
         machine.armed_crash = None;
@@ -245,15 +245,15 @@ impl MemDisk {
         machine.bytes_max = None;
         machine.crashed = None;
         let mut random = SeededRng::new(match mode {
-            CrashMode::Random(seed) => seed,
+            SimulatedCrashMode::Random(seed) => seed,
             _ => 0,
         });
         let mut survives = move || match mode {
-            CrashMode::LoseAll => false,
-            CrashMode::KeepAll | CrashMode::Kill => true,
-            CrashMode::Random(_) => random.one_in(2),
+            SimulatedCrashMode::LoseAll => false,
+            SimulatedCrashMode::KeepAll | SimulatedCrashMode::Kill => true,
+            SimulatedCrashMode::Random(_) => random.one_in(2),
         };
-        if mode == CrashMode::Kill {
+        if mode == SimulatedCrashMode::Kill {
             return;
         }
         for change in std::mem::take(&mut machine.unsynced_names) {
@@ -345,7 +345,7 @@ impl MemDisk {
         let mut found = None;
         for (path, inode) in names {
             let Some(file) = files.get_mut(inode) else { continue };
-            if found.is_none() && predicate(file.unsearched_bytes(overlap)) {
+            if found.is_none() && predicate(file.bytes_changed_since_search(overlap)) {
                 found = Some(path.clone());
             }
             file.searched_len = file.bytes.len();
@@ -371,7 +371,7 @@ impl MemDisk {
     }
 
     /// The crash point at which the node was stopped, if it was.
-    pub fn crashed_at(&self) -> Option<String> {
+    pub fn triggered_crash_point(&self) -> Option<String> {
         self.lock().crashed.clone()
     }
 }
@@ -386,7 +386,7 @@ impl MemDiskState {
         let inode = self.next_id();
         self.files.insert(inode, MemFile::default());
         self.names.insert(path.to_owned(), inode);
-        self.unsynced_names.push(DirEntryChange::Set { path: path.to_owned(), inode });
+        self.unsynced_names.push(UnsyncedDirEntryChange::Set { path: path.to_owned(), inode });
         inode
     }
 
@@ -543,9 +543,9 @@ impl Disk for MemDisk {
         machine.calls.folder_syncs += 1;
         let (durable, waiting) = std::mem::take(&mut machine.unsynced_names)
             .into_iter()
-            .partition(|change: &DirEntryChange| change.folder() == folder);
+            .partition(|change: &UnsyncedDirEntryChange| change.folder() == folder);
         machine.unsynced_names = waiting;
-        let durable: Vec<DirEntryChange> = durable;
+        let durable: Vec<UnsyncedDirEntryChange> = durable;
         for change in durable {
             change.apply_to(&mut machine.durable_names);
         }
@@ -561,7 +561,7 @@ impl Disk for MemDisk {
         machine.names.insert(to.to_owned(), inode);
         let from = from.to_owned();
         let to = to.to_owned();
-        machine.unsynced_names.push(DirEntryChange::Move { from, to, inode });
+        machine.unsynced_names.push(UnsyncedDirEntryChange::Move { from, to, inode });
         Ok(())
     }
 
@@ -571,7 +571,7 @@ impl Disk for MemDisk {
         if machine.names.remove(path).is_none() {
             return Err(DiskError::NotFound { path: path.to_owned() });
         }
-        machine.unsynced_names.push(DirEntryChange::Unset { path: path.to_owned() });
+        machine.unsynced_names.push(UnsyncedDirEntryChange::Unset { path: path.to_owned() });
         Ok(())
     }
 
@@ -620,7 +620,7 @@ mod tests {
             "a word may begin before"
         );
         // Content that a power cut restores counts as changed.
-        disk.crash_and_restart(CrashMode::LoseAll);
+        disk.crash_and_restart(SimulatedCrashMode::LoseAll);
         assert_eq!(disk.find_in_changed_data(0, has(1)).as_deref(), Some("f/a"));
         assert!(disk.flip_bit("f/a", 7, 3));
         assert_eq!(disk.find_in_changed_data(0, has(9)).as_deref(), Some("f/a"));
@@ -631,11 +631,11 @@ mod tests {
         let mut disk = MemDisk::new();
         dirty_file(&mut disk);
         let cut = disk.deep_copy();
-        cut.crash_and_restart(CrashMode::LoseAll);
+        cut.crash_and_restart(SimulatedCrashMode::LoseAll);
         assert_eq!(cut.file_content("f/a"), Some(vec![1; 1024]));
-        disk.crash_and_restart(CrashMode::Kill);
+        disk.crash_and_restart(SimulatedCrashMode::Kill);
         assert_eq!(disk.file_content("f/a"), Some(vec![2; 1536]));
-        disk.crash_and_restart(CrashMode::LoseAll);
+        disk.crash_and_restart(SimulatedCrashMode::LoseAll);
         assert_eq!(disk.file_content("f/a"), Some(vec![1; 1024]), "still not durable after a kill");
     }
 
@@ -645,7 +645,7 @@ mod tests {
         for seed in 0..64 {
             let mut disk = MemDisk::new();
             dirty_file(&mut disk);
-            disk.crash_and_restart(CrashMode::Random(seed));
+            disk.crash_and_restart(SimulatedCrashMode::Random(seed));
             let content = disk.file_content("f/a").unwrap();
             assert!(content.chunks(SECTOR_BYTES).all(|s| s.iter().all(|b| *b == s[0])));
             outcomes.insert((content.len(), content[0], content[512]));
@@ -663,7 +663,7 @@ mod tests {
         disk.write_at(file, 0, b"x").unwrap();
         disk.sync(file).unwrap();
         let unnamed = disk.deep_copy();
-        unnamed.crash_and_restart(CrashMode::LoseAll);
+        unnamed.crash_and_restart(SimulatedCrashMode::LoseAll);
         assert_eq!(unnamed.file_content("f/b"), None);
         disk.sync_folder("f").unwrap();
         disk.write_at(file, 0, b"y").unwrap();
@@ -671,7 +671,7 @@ mod tests {
         assert!(disk.sync(file).is_err());
         disk.lock().syncs_until_failure = None;
         disk.sync(file).unwrap();
-        disk.crash_and_restart(CrashMode::KeepAll);
+        disk.crash_and_restart(SimulatedCrashMode::KeepAll);
         assert_eq!(disk.file_content("f/b"), Some(b"x".to_vec()));
     }
 }

@@ -6,7 +6,7 @@ use crate::io_traits::DiskError;
 use crate::log_types::LogPosition;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CorruptionReason {
+pub enum RaftLogCorruptionReason {
     /// A record that had been durable is invalid.
     RecordInvalid,
     /// Neither of the segment's two header sectors can be read.
@@ -21,28 +21,28 @@ pub enum CorruptionReason {
 
 /// Corruption of data that had been durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogCorruption {
+pub struct RaftLogCorruption {
     /// Path of the segment.
     pub path: String,
     /// Offset of the first byte that may be corrupt.
     pub offset: u64,
-    pub reason: CorruptionReason,
+    pub reason: RaftLogCorruptionReason,
     /// The position up to which the log is intact.
     pub intact_to: LogPosition,
 }
 
-impl std::fmt::Display for LogCorruption {
+impl std::fmt::Display for RaftLogCorruption {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let what = match self.reason {
-            CorruptionReason::RecordInvalid => "a record that had been durable is invalid",
-            CorruptionReason::HeadsUnreadable => "both head sectors are unreadable",
-            CorruptionReason::Format => {
+            RaftLogCorruptionReason::RecordInvalid => "a record that had been durable is invalid",
+            RaftLogCorruptionReason::HeadsUnreadable => "both head sectors are unreadable",
+            RaftLogCorruptionReason::Format => {
                 "a later version wrote it, in a format that this one cannot read"
             }
-            CorruptionReason::SegmentMissing => "the segment is missing",
-            CorruptionReason::OutOfOrder => "records are out of order",
+            RaftLogCorruptionReason::SegmentMissing => "the segment is missing",
+            RaftLogCorruptionReason::OutOfOrder => "records are out of order",
         };
-        let LogCorruption { path, offset, intact_to, .. } = self;
+        let RaftLogCorruption { path, offset, intact_to, .. } = self;
         write!(out, "{path} at byte {offset}: {what}; intact up to index {}", intact_to.index)
     }
 }
@@ -74,7 +74,7 @@ pub struct RaftLogFinding {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum RaftLogError {
     /// Reading or preparing the folder at start failed.
     #[error("the log in {folder} could not be opened")]
     Open {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// The entries and hard state that are rebuilt from the records on disk.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ReplayedLog {
+pub(crate) struct RaftLogReplayState {
     /// Position before the first entry.
     pub floor: LogPosition,
     pub entries: Vec<RaftLogEntry>,
@@ -19,7 +19,7 @@ pub(crate) struct ReplayedLog {
     started: bool,
 }
 
-impl ReplayedLog {
+impl RaftLogReplayState {
     /// Position of the last entry.
     pub(crate) fn last_position(&self) -> LogPosition {
         self.entries.last().map_or(self.floor, RaftLogEntry::position)

@@ -23,7 +23,7 @@ const SPARES_MAX: usize = 2;
 
 /// A segment file whose headers are written, but which has no records yet.
 #[derive(Debug)]
-pub(crate) struct PreparedSegment {
+pub(crate) struct PreallocatedRaftSegment {
     pub file: OpenFileHandle,
     pub path: String,
     pub sequence: u64,
@@ -33,7 +33,7 @@ pub(crate) struct PreparedSegment {
 }
 
 #[derive(Debug)]
-struct PartlyFilledRaftSegment {
+struct PartlyZeroedSegmentFile {
     file: OpenFileHandle,
     path: String,
     filled: u64,
@@ -45,11 +45,11 @@ pub(crate) struct RaftSegmentAllocator {
     folder: String,
     segment_bytes: u64,
     spares: Vec<String>,
-    filling: Option<PartlyFilledRaftSegment>,
+    filling: Option<PartlyZeroedSegmentFile>,
     /// Prepared segments, in sequence order. Startup may find two of them. This happens if a crash
     /// tore the first record (the link record) of one segment when the next segment was already
     /// preallocated.
-    ready: VecDeque<PreparedSegment>,
+    ready: VecDeque<PreallocatedRaftSegment>,
     next_sequence: u64,
 }
 
@@ -70,13 +70,13 @@ impl RaftSegmentAllocator {
     }
 
     /// Takes over a segment that was ready before the node started.
-    pub(crate) fn adopt_prepared_segment(&mut self, prepared: PreparedSegment) {
+    pub(crate) fn adopt_prepared_segment(&mut self, prepared: PreallocatedRaftSegment) {
         self.ready.push_back(prepared);
     }
 
     /// Takes over the spare files found at startup. Keeps complete ones up to the limit, and
     /// removes the rest.
-    pub(crate) fn adopt_spares<D: Disk>(
+    pub(crate) fn adopt_spare_files<D: Disk>(
         &mut self,
         disk: &mut D,
         spares: Vec<String>,
@@ -111,7 +111,7 @@ impl RaftSegmentAllocator {
         }
         let mut filling = match self.filling.take() {
             Some(filling) => filling,
-            None => self.create_spare(disk)?,
+            None => self.create_spare_file(disk)?,
         };
         let left = self.segment_bytes - filling.filled;
         let chunk_len = left.min(FILL_BYTES as u64);
@@ -139,7 +139,7 @@ impl RaftSegmentAllocator {
         &mut self,
         disk: &mut D,
         rng: &mut dyn Rng,
-    ) -> Result<PreparedSegment, DiskError> {
+    ) -> Result<PreallocatedRaftSegment, DiskError> {
         if self.ready.is_empty() {
             if let Some(path) = self.spares.pop() {
                 let file = disk.open(&path, OpenMode::Write)?;
@@ -147,7 +147,7 @@ impl RaftSegmentAllocator {
             } else {
                 let filling = match self.filling.take() {
                     Some(filling) => filling,
-                    None => self.create_spare(disk)?,
+                    None => self.create_spare_file(disk)?,
                 };
                 self.turn_spare_into_segment(disk, rng, filling.file, &filling.path, false)?;
             }
@@ -162,8 +162,8 @@ impl RaftSegmentAllocator {
         disk: &mut D,
         rng: &mut dyn Rng,
         bytes: u64,
-    ) -> Result<PreparedSegment, DiskError> {
-        let filling = self.create_spare(disk)?;
+    ) -> Result<PreallocatedRaftSegment, DiskError> {
+        let filling = self.create_spare_file(disk)?;
         write_zeros(disk, filling.file, 0..bytes)?;
         self.turn_spare_into_segment(disk, rng, filling.file, &filling.path, false)?;
         self.take_next_segment(disk, rng)
@@ -194,13 +194,13 @@ impl RaftSegmentAllocator {
         Ok(())
     }
 
-    fn create_spare<D: Disk>(
+    fn create_spare_file<D: Disk>(
         &mut self,
         disk: &mut D,
-    ) -> Result<PartlyFilledRaftSegment, DiskError> {
+    ) -> Result<PartlyZeroedSegmentFile, DiskError> {
         let path = format!("{}/spare-filling", self.folder);
         let file = disk.open(&path, OpenMode::Create)?;
-        Ok(PartlyFilledRaftSegment { file, path, filled: 0 })
+        Ok(PartlyZeroedSegmentFile { file, path, filled: 0 })
     }
 
     fn turn_spare_into_segment<D: Disk>(
@@ -231,7 +231,7 @@ impl RaftSegmentAllocator {
         disk.sync_folder(&self.folder)?;
         let file_len = disk.file_len(file)?;
         let path = segment;
-        self.ready.push_back(PreparedSegment {
+        self.ready.push_back(PreallocatedRaftSegment {
             file,
             path,
             sequence,

@@ -5,12 +5,12 @@
 //! watermark is corruption. A segment is fully durable before its successor's first record is
 //! written. That record, the link, stores the segment's end offset and last checksum.
 
-use super::replay::ReplayedLog;
+use super::replay::RaftLogReplayState;
 use super::segment_format::{
     FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RaftLogRecordHeader,
     RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
 };
-use super::{CorruptionReason, LogCorruption, RaftLogFinding, RaftLogFindingKind};
+use super::{RaftLogCorruption, RaftLogCorruptionReason, RaftLogFinding, RaftLogFindingKind};
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
 use crate::log_types::LogPosition;
 
@@ -22,7 +22,7 @@ const ZERO_RUN_BYTES: usize = 64 << 10;
 
 /// A segment that was read.
 #[derive(Debug, Clone)]
-pub(crate) struct ScannedSegment {
+pub(crate) struct ScannedRaftLogSegment {
     pub sequence: u64,
     pub path: String,
     pub file_len: u64,
@@ -39,11 +39,11 @@ pub(crate) struct ScannedSegment {
 
 /// The result of scanning all segments.
 #[derive(Debug, Default)]
-pub(crate) struct LogScan {
-    pub replay: ReplayedLog,
-    pub segments: Vec<ScannedSegment>,
+pub(crate) struct RaftLogScan {
+    pub replay: RaftLogReplayState,
+    pub segments: Vec<ScannedRaftLogSegment>,
     pub spares: Vec<String>,
-    pub damage: Option<LogCorruption>,
+    pub damage: Option<RaftLogCorruption>,
     pub torn_bytes: u64,
     pub findings: Vec<RaftLogFinding>,
 }
@@ -54,8 +54,8 @@ pub(crate) fn segment_path(folder: &str, sequence: u64) -> String {
 }
 
 /// Scans the segments in `folder` in order, and stops at the first corruption.
-pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<LogScan, DiskError> {
-    let mut scan = LogScan::default();
+pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<RaftLogScan, DiskError> {
+    let mut scan = RaftLogScan::default();
     let mut sequences = Vec::new();
     for name in disk.list_files(folder)? {
         if let Some(digits) = name.strip_prefix("seg-") {
@@ -78,7 +78,7 @@ pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<LogSc
     Ok(scan)
 }
 
-impl LogScan {
+impl RaftLogScan {
     fn add_note(&mut self, path: &str, description: &str) {
         self.findings.push(RaftLogFinding {
             kind: RaftLogFindingKind::Note,
@@ -88,8 +88,8 @@ impl LogScan {
         });
     }
 
-    fn report_damage(&mut self, path: &str, offset: u64, reason: CorruptionReason) {
-        let damage = LogCorruption {
+    fn report_damage(&mut self, path: &str, offset: u64, reason: RaftLogCorruptionReason) {
+        let damage = RaftLogCorruption {
             path: path.to_owned(),
             offset,
             reason,
@@ -114,7 +114,7 @@ impl LogScan {
             && before.sequence + 1 != sequence
         {
             let missing = segment_path(folder, before.sequence + 1);
-            self.report_damage(&missing, 0, CorruptionReason::SegmentMissing);
+            self.report_damage(&missing, 0, RaftLogCorruptionReason::SegmentMissing);
             return Ok(());
         }
         let path = segment_path(folder, sequence);
@@ -131,12 +131,12 @@ impl LogScan {
         path: &str,
         sequence: u64,
     ) -> Result<(), DiskError> {
-        let heads = read_segment_heads(disk, file, sequence)?;
+        let heads = read_segment_headers(disk, file, sequence)?;
         let newest = heads.iter().enumerate().filter_map(|(slot, head)| Some((slot, (*head)?)));
         let Some((head_slot, head)) = newest.max_by_key(|(_, head)| head.stamp) else {
             let reason = match has_unsupported_format(disk, file)? {
-                true => CorruptionReason::Format,
-                false => CorruptionReason::HeadsUnreadable,
+                true => RaftLogCorruptionReason::Format,
+                false => RaftLogCorruptionReason::HeadsUnreadable,
             };
             self.report_damage(path, 0, reason);
             return Ok(());
@@ -153,7 +153,7 @@ impl LogScan {
             }
         }
         let file_len = disk.file_len(file)?;
-        let mut found = ScannedSegment {
+        let mut found = ScannedRaftLogSegment {
             sequence,
             path: path.to_owned(),
             file_len,
@@ -171,7 +171,7 @@ impl LogScan {
         match replayed {
             Err((path, offset, reason)) => self.report_damage(&path, offset, reason),
             Ok(()) if lost_durable_data => {
-                self.report_damage(path, end, CorruptionReason::RecordInvalid)
+                self.report_damage(path, end, RaftLogCorruptionReason::RecordInvalid)
             }
             Ok(()) => {}
         }
@@ -186,8 +186,8 @@ impl LogScan {
         &mut self,
         disk: &mut D,
         file: OpenFileHandle,
-        found: &mut ScannedSegment,
-    ) -> Result<Result<(), (String, u64, CorruptionReason)>, DiskError> {
+        found: &mut ScannedRaftLogSegment,
+    ) -> Result<Result<(), (String, u64, RaftLogCorruptionReason)>, DiskError> {
         let mut window = RaftLogReadBuffer::new(file, found.file_len);
         while let Some(header) = window.bytes_at(disk, found.end, RECORD_HEADER)? {
             let header = RaftLogRecordHeader::decode(header);
@@ -200,7 +200,7 @@ impl LogScan {
             };
             let payload = &record[RECORD_HEADER..];
             if found.linked == (kind == RaftLogRecordKind::Link) {
-                let reason = CorruptionReason::OutOfOrder;
+                let reason = RaftLogCorruptionReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
             if kind == RaftLogRecordKind::Link
@@ -210,7 +210,7 @@ impl LogScan {
             }
             let position = LogPosition { index: header.index, term: header.term };
             if !self.replay.apply_record(kind, position, payload) {
-                let reason = CorruptionReason::OutOfOrder;
+                let reason = RaftLogCorruptionReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
             if let RaftLogRecordKind::Entry(_) | RaftLogRecordKind::Reset = kind {
@@ -227,7 +227,7 @@ impl LogScan {
     fn check_segment_link(
         &self,
         link: Option<RaftSegmentLink>,
-    ) -> Result<(), (String, u64, CorruptionReason)> {
+    ) -> Result<(), (String, u64, RaftLogCorruptionReason)> {
         let Some(before) = self.segments.last() else { return Ok(()) };
         let fits = link.is_some_and(|link| {
             before.linked && link.previous_end == before.end && link.previous_chain == before.chain
@@ -235,7 +235,7 @@ impl LogScan {
         if fits {
             return Ok(());
         }
-        Err((before.path.clone(), before.end, CorruptionReason::RecordInvalid))
+        Err((before.path.clone(), before.end, RaftLogCorruptionReason::RecordInvalid))
     }
 
     /// Counts the bytes after the last valid record and reports them as a torn tail.
@@ -268,7 +268,7 @@ impl LogScan {
     }
 }
 
-fn read_segment_heads<D: Disk>(
+fn read_segment_headers<D: Disk>(
     disk: &mut D,
     file: OpenFileHandle,
     sequence: u64,

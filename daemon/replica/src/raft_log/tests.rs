@@ -2,7 +2,7 @@
 //! or invents one.
 
 use super::*;
-use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
 use crate::log_types::EntryKind;
 use bytes::Bytes;
 
@@ -25,24 +25,24 @@ fn synced_batch(entries: Vec<RaftLogEntry>) -> RaftLogWriteBatch {
     RaftLogWriteBatch { entries, must_sync: true, ..RaftLogWriteBatch::default() }
 }
 
-fn open_seeded<D: Disk>(disk: D, seed: u64) -> (RaftLogWriter<D>, RecoveredLog) {
+fn open_seeded<D: Disk>(disk: D, seed: u64) -> (RaftLogWriter<D>, RecoveredRaftLog) {
     match RaftLogWriter::open(disk, "log", settings(), Box::new(SeededRng::new(seed))).unwrap() {
-        LogOpenResult::Intact(log, recovered) => (log, recovered),
-        LogOpenResult::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
+        RaftLogOpenResult::Intact(log, recovered) => (log, recovered),
+        RaftLogOpenResult::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
     }
 }
 
-fn open(disk: &MemDisk) -> (RaftLogWriter<MemDisk>, RecoveredLog) {
+fn open(disk: &MemDisk) -> (RaftLogWriter<MemDisk>, RecoveredRaftLog) {
     open_seeded(disk.clone(), 1)
 }
 
-fn expect_damage(disk: &MemDisk) -> LogCorruption {
+fn expect_damage(disk: &MemDisk) -> RaftLogCorruption {
     let rng = Box::new(SeededRng::new(1));
     match RaftLogWriter::open(disk.clone(), "log", settings(), rng).unwrap() {
-        LogOpenResult::Intact(_, recovered) => {
+        RaftLogOpenResult::Intact(_, recovered) => {
             panic!("no damage seen, last {:?}", recovered.last_position())
         }
-        LogOpenResult::Damaged(damage, _) => damage,
+        RaftLogOpenResult::Damaged(damage, _) => damage,
     }
 }
 
@@ -91,7 +91,7 @@ fn all_synced_data_is_recovered() {
         must_sync: true,
     };
     log.append(&written).unwrap();
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (log, recovered) = open(&disk);
     assert_eq!(recovered.entries, written.entries);
     assert_eq!(recovered.hard_state, hard_state);
@@ -127,7 +127,7 @@ fn a_tail_torn_at_any_byte_is_truncated_and_appends_continue() {
         // number of bytes written.
         assert!(recovered.torn_bytes <= cut - ends[1]);
         log.append(&synced_batch(vec![entry(3, 2, b"other")])).unwrap();
-        torn.crash_and_restart(CrashMode::LoseAll);
+        torn.crash_and_restart(SimulatedCrashMode::LoseAll);
         let (_, recovered) = open(&torn);
         assert_eq!(recovered.entries[2], entry(3, 2, b"other"));
         assert_eq!(recovered.entries.len(), 3);
@@ -171,7 +171,7 @@ fn a_bit_flip_in_durable_data_is_reported_with_its_offset() {
         assert!(rotten.flip_bit(SEGMENT, offset, 3));
         let damage = expect_damage(&rotten);
         assert_eq!((damage.offset, damage.intact_to.index), (at, intact_to));
-        assert_eq!(damage.reason, CorruptionReason::RecordInvalid);
+        assert_eq!(damage.reason, RaftLogCorruptionReason::RecordInvalid);
         let findings = verify(&mut rotten.clone(), "log").unwrap();
         assert_eq!(findings[0].kind, RaftLogFindingKind::Damage);
         // Opening and verifying a damaged log must not modify it.
@@ -196,7 +196,7 @@ fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
     }
     disk.flip_bit(SEGMENT, 0, 0);
     disk.flip_bit(SEGMENT, 4096, 0);
-    assert_eq!(expect_damage(&disk).reason, CorruptionReason::HeadsUnreadable);
+    assert_eq!(expect_damage(&disk).reason, RaftLogCorruptionReason::HeadsUnreadable);
 }
 
 /// Returns a log that has used many small segments, and has recycled them after compaction.
@@ -221,7 +221,7 @@ fn segments_are_recycled_and_their_old_records_never_come_back() {
     assert!(disk.paths().len() <= 7, "{:?}", disk.paths());
     let end = log.current.offset;
     let path = log.current.path.clone();
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!(recovered.last_position(), LogPosition { index: 400, term: 1 });
     assert!(recovered.floor.index > 300 && recovered.floor.index <= 370);
@@ -242,7 +242,7 @@ fn a_missing_or_corrupt_middle_segment_is_damage() {
     let middle = log.sealed[1].path.clone();
     let mut missing = disk.deep_copy();
     missing.remove(&middle).unwrap();
-    assert_eq!(expect_damage(&missing).reason, CorruptionReason::SegmentMissing);
+    assert_eq!(expect_damage(&missing).reason, RaftLogCorruptionReason::SegmentMissing);
     // A sealed segment's durable offset may be stale. The link in the next segment determines where
     // it ends.
     let mut content = disk.file_content(&middle).unwrap();
@@ -264,7 +264,7 @@ fn a_new_leader_replaces_a_suffix_also_after_a_crash() {
     let (mut log, _) = open(&disk);
     log.append(&synced_batch((1..=5).map(|index| entry(index, 1, b"old")).collect())).unwrap();
     log.append(&synced_batch(vec![entry(3, 2, b"new"), entry(4, 2, b"new")])).unwrap();
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     let marks: Vec<_> = recovered.entries.iter().map(|one| (one.index, one.term)).collect();
     assert_eq!(marks, [(1, 1), (2, 1), (3, 2), (4, 2)]);
@@ -285,11 +285,11 @@ fn recovery_rewrites_data_that_a_failed_sync_left_in_the_cache() {
     let (mut log, _) = open(&disk);
     disk.fail_sync_after(0);
     assert!(log.append(&synced_batch(vec![entry(4, 1, &[4; 1500])])).is_err());
-    disk.crash_and_restart(CrashMode::Kill);
+    disk.crash_and_restart(SimulatedCrashMode::Kill);
     let (mut log, recovered) = open(&disk);
     assert_eq!(recovered.last_position().index, 4, "the cache still shows it");
     log.append(&synced_batch(vec![entry(5, 1, b"acknowledged")])).unwrap();
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     assert_eq!(open(&disk).1.last_position().index, 5);
 }
 
@@ -300,18 +300,21 @@ fn a_failed_sync_or_a_full_disk_poisons_the_log() {
     log.append(&synced_batch(vec![entry(1, 1, b"kept")])).unwrap();
     disk.fail_sync_after(0);
     let failed = log.append(&synced_batch(vec![entry(2, 1, b"doubtful")]));
-    assert!(matches!(failed, Err(LogError::Persist { .. })), "{failed:?}");
-    disk.crash_and_restart(CrashMode::Kill);
-    assert!(matches!(log.append(&synced_batch(vec![entry(3, 1, b"x")])), Err(LogError::Poisoned)));
-    assert!(matches!(log.preallocate_step(), Err(LogError::Poisoned)));
-    disk.crash_and_restart(CrashMode::KeepAll);
+    assert!(matches!(failed, Err(RaftLogError::Persist { .. })), "{failed:?}");
+    disk.crash_and_restart(SimulatedCrashMode::Kill);
+    assert!(matches!(
+        log.append(&synced_batch(vec![entry(3, 1, b"x")])),
+        Err(RaftLogError::Poisoned)
+    ));
+    assert!(matches!(log.preallocate_step(), Err(RaftLogError::Poisoned)));
+    disk.crash_and_restart(SimulatedCrashMode::KeepAll);
     assert_eq!(open(&disk).1.last_position().index, 1);
 
     let full = MemDisk::new();
     let (mut log, _) = open(&full);
     full.set_capacity(Some(16 << 10));
     let failed = log.append(&synced_batch(vec![entry(1, 1, &vec![1; 20 << 10])]));
-    assert!(matches!(failed, Err(LogError::Append { .. })), "{failed:?}");
+    assert!(matches!(failed, Err(RaftLogError::Append { .. })), "{failed:?}");
     assert!(log.is_poisoned());
 }
 
@@ -324,9 +327,9 @@ fn recovery_makes_unsynced_entries_durable() {
         ..RaftLogWriteBatch::default()
     };
     log.append(&lazy).unwrap();
-    disk.crash_and_restart(CrashMode::Kill);
+    disk.crash_and_restart(SimulatedCrashMode::Kill);
     assert_eq!(open(&disk).1.last_position().index, 1);
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     assert_eq!(open(&disk).1.last_position().index, 1, "the first start vouched for it");
 }
 
@@ -337,7 +340,7 @@ fn a_batch_larger_than_a_segment_is_written_completely() {
     log.append(&synced_batch(vec![entry(1, 1, b"small")])).unwrap();
     log.append(&synced_batch(vec![entry(2, 1, &vec![9; 50 << 10])])).unwrap();
     log.append(&synced_batch(vec![entry(3, 1, b"small")])).unwrap();
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!(recovered.last_position().index, 3);
     assert_eq!(recovered.entries[1].payload.len(), 50 << 10);
@@ -355,7 +358,7 @@ fn compaction_syncs_the_new_first_segment_before_dropping_old_ones() {
     log.append(&lazy).unwrap();
     assert_eq!(log.counters().rolls, 1);
     assert_eq!(log.compact_to(1).unwrap(), 1);
-    disk.crash_and_restart(CrashMode::LoseAll);
+    disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!((recovered.floor.index, recovered.last_position().index), (1, 2));
 }
@@ -431,7 +434,7 @@ fn random_batch(
 /// acknowledged one, each with the log before it. The recovered log must equal one of those logs
 /// plus a prefix of its batch's records.
 fn find_matching_model(
-    recovered: &RecoveredLog,
+    recovered: &RecoveredRaftLog,
     since: &[(Model, RaftLogWriteBatch)],
 ) -> Result<Model, String> {
     for (before, group) in since.iter().rev() {
@@ -453,7 +456,7 @@ fn find_matching_model(
     Err(format!("recovered {:?}, acknowledged {acknowledged:?}", recovered.last_position()))
 }
 
-fn matches_model(model: &Model, recovered: &RecoveredLog) -> bool {
+fn matches_model(model: &Model, recovered: &RecoveredRaftLog) -> bool {
     let first = recovered.floor.index.max(model.floor.index);
     let mine = model.entries.iter().filter(|one| one.index > first);
     let theirs = recovered.entries.iter().filter(|one| one.index > first);
@@ -466,16 +469,16 @@ fn matches_model(model: &Model, recovered: &RecoveredLog) -> bool {
 fn reopen(
     disk: &MemDisk,
     rng: &mut SeededRng,
-) -> Result<(RaftLogWriter<MemDisk>, RecoveredLog), String> {
+) -> Result<(RaftLogWriter<MemDisk>, RecoveredRaftLog), String> {
     loop {
         if rng.one_in(3) {
             disk.crash_after_mutations(rng.random_below(8));
         }
         let seed = Box::new(SeededRng::new(rng.next_u64()));
         match RaftLogWriter::open(disk.clone(), "log", settings(), seed) {
-            Ok(LogOpenResult::Intact(log, recovered)) => return Ok((log, recovered)),
-            Ok(LogOpenResult::Damaged(damage, _)) => return Err(damage.to_string()),
-            Err(_) => disk.crash_and_restart(CrashMode::Random(rng.next_u64())),
+            Ok(RaftLogOpenResult::Intact(log, recovered)) => return Ok((log, recovered)),
+            Ok(RaftLogOpenResult::Damaged(damage, _)) => return Err(damage.to_string()),
+            Err(_) => disk.crash_and_restart(SimulatedCrashMode::Random(rng.next_u64())),
         }
     }
 }
@@ -515,10 +518,10 @@ fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
             }
         }
         let stops = [
-            CrashMode::Kill,
-            CrashMode::LoseAll,
-            CrashMode::KeepAll,
-            CrashMode::Random(rng.next_u64()),
+            SimulatedCrashMode::Kill,
+            SimulatedCrashMode::LoseAll,
+            SimulatedCrashMode::KeepAll,
+            SimulatedCrashMode::Random(rng.next_u64()),
         ];
         disk.crash_and_restart(stops[rng.random_below(4) as usize]);
     }
@@ -553,6 +556,6 @@ fn a_segment_of_a_newer_format_is_reported_as_a_format_error() {
     }
     disk.put_file(SEGMENT, &bytes);
     let found = expect_damage(&disk);
-    assert_eq!(found.reason, CorruptionReason::Format);
+    assert_eq!(found.reason, RaftLogCorruptionReason::Format);
     assert!(found.to_string().contains("a later version wrote it"), "{found}");
 }

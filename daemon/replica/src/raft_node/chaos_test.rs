@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::io_traits::Rng;
-use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
 use crate::log_types::{EntryKind, RaftLogEntry};
 use crate::raft_log::{RaftLogSettings, RaftLogWriter};
 use crate::recovery::{FIRST_POSITION, SNAPSHOT_FOLDER, bootstrap, recover_data_folder};
@@ -172,10 +172,10 @@ impl ChaosCluster {
     fn crash_and_restart(&mut self, id: u64) {
         let member = self.members.remove(&id).unwrap();
         let stops = [
-            CrashMode::Kill,
-            CrashMode::LoseAll,
-            CrashMode::KeepAll,
-            CrashMode::Random(self.rng.next_u64()),
+            SimulatedCrashMode::Kill,
+            SimulatedCrashMode::LoseAll,
+            SimulatedCrashMode::KeepAll,
+            SimulatedCrashMode::Random(self.rng.next_u64()),
         ];
         member.disk.crash_and_restart(stops[self.rng.random_below(4) as usize]);
         self.oracle.proposed.retain(|(_, owner), _| *owner != id);

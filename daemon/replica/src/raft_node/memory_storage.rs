@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 /// Raft's in-memory storage, with the entries since the last compaction and the newest snapshot's
 /// metadata.
 #[derive(Debug)]
-pub(super) struct MemStorage {
+pub(super) struct InMemoryRaftStorage {
     floor: LogPosition,
     entries: VecDeque<eraftpb::Entry>,
     hard_state: HardState,
@@ -25,14 +25,14 @@ pub(super) struct MemStorage {
     snapshot_request: Cell<Option<(u64, u64)>>,
 }
 
-impl MemStorage {
+impl InMemoryRaftStorage {
     pub(super) fn new(
         floor: LogPosition,
         entries: &[RaftLogEntry],
         hard_state: HardState,
         membership: Membership,
-    ) -> MemStorage {
-        MemStorage {
+    ) -> InMemoryRaftStorage {
+        InMemoryRaftStorage {
             floor,
             entries: entries.iter().map(to_raft_entry).collect(),
             hard_state,
@@ -102,7 +102,7 @@ impl MemStorage {
     }
 }
 
-impl Storage for MemStorage {
+impl Storage for InMemoryRaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let mut hard_state = eraftpb::HardState::default();
         hard_state.term = self.hard_state.term;
@@ -205,7 +205,7 @@ pub(super) fn is_conf_change(entry: &eraftpb::Entry) -> bool {
 mod tests {
     use super::*;
 
-    fn sample_storage() -> MemStorage {
+    fn sample_storage() -> InMemoryRaftStorage {
         let entry = |index| RaftLogEntry {
             index,
             term: 2,
@@ -213,7 +213,7 @@ mod tests {
             payload: Bytes::from(vec![0; 100]),
         };
         let entries: Vec<RaftLogEntry> = (6..=10).map(entry).collect();
-        MemStorage::new(
+        InMemoryRaftStorage::new(
             LogPosition { index: 5, term: 1 },
             &entries,
             HardState::default(),

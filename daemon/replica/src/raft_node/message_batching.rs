@@ -44,7 +44,10 @@ impl RaftNode {
     }
 
     /// Records the commit indexes that outgoing messages carry.
-    pub(super) fn record_sent_commits<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) {
+    pub(super) fn record_sent_commit_indexes<'a>(
+        &mut self,
+        messages: impl Iterator<Item = &'a Message>,
+    ) {
         for message in messages {
             let kind = message.get_msg_type();
             if matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat) {

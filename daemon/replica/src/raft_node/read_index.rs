@@ -25,7 +25,7 @@ struct PendingRead {
 
 /// The linearizable reads that wait for raft's read index.
 #[derive(Debug)]
-pub(super) struct PendingReads {
+pub(super) struct PendingLinearizableReads {
     /// A random number per process run, so that responses to requests from before a restart are
     /// ignored.
     nonce: u64,
@@ -37,9 +37,13 @@ pub(super) struct PendingReads {
     count: usize,
 }
 
-impl PendingReads {
-    pub(super) fn new(nonce: u64, retry_ticks: u64, give_up_ticks: u64) -> PendingReads {
-        PendingReads {
+impl PendingLinearizableReads {
+    pub(super) fn new(
+        nonce: u64,
+        retry_ticks: u64,
+        give_up_ticks: u64,
+    ) -> PendingLinearizableReads {
+        PendingLinearizableReads {
             nonce,
             next_round: 1,
             waiting: VecDeque::new(),
@@ -138,7 +142,7 @@ mod tests {
 
     #[test]
     fn reads_share_a_round_that_is_retried_until_they_time_out() {
-        let mut reads = PendingReads::new(77, 3, 10);
+        let mut reads = PendingLinearizableReads::new(77, 3, 10);
         assert_eq!(reads.start_round(0), None);
         (1..=3).for_each(|ticket| reads.add(ticket, 0));
         let first = reads.start_round(0).unwrap();

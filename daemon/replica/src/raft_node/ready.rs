@@ -60,7 +60,7 @@ impl RaftNode {
         }
         // 6. Report a role change before any output that depends on it.
         self.emit_role_change();
-        self.emit_committed(&committed);
+        self.emit_or_defer_committed(&committed);
         for state in read_states {
             for ticket in self.reads.complete_round(&state.request_ctx) {
                 self.outputs.push(RaftNodeOutput::ReadReady { ticket, index: state.index });
@@ -75,7 +75,7 @@ impl RaftNode {
     ) {
         self.batch_count += 1;
         batch.number = self.batch_count;
-        self.unpersisted.push_back(UnconfirmedRaftBatch {
+        self.unpersisted.push_back(UnpersistedRaftBatch {
             group: batch.number,
             since: self.ticks,
             ready: self.ready_number,
@@ -113,7 +113,7 @@ impl RaftNode {
             messages.retain(|one| !message_validation::is_vote_request(&one.message));
         }
         if !messages.is_empty() {
-            self.record_sent_commits(messages.iter().map(|one| &one.message));
+            self.record_sent_commit_indexes(messages.iter().map(|one| &one.message));
             self.outputs.push(RaftNodeOutput::Send(messages));
         }
     }

@@ -61,20 +61,23 @@ impl RaftNodeSettings {
     pub(super) fn election_timeout_ticks(&self, elections: u64) -> usize {
         let extra = match elections {
             0 => self.election_extra,
-            _ => (splitmix64(self.run_nonce ^ elections) % self.election_spread() as u64) as usize,
+            _ => {
+                (splitmix64(self.run_nonce ^ elections) % self.election_jitter_ticks() as u64)
+                    as usize
+            }
         };
         self.election_tick + extra
     }
 
     /// The number of different election timeouts. It is just large enough that two nodes rarely
     /// collide, because a longer timeout means more time without a leader.
-    fn election_spread(&self) -> usize {
+    fn election_jitter_ticks(&self) -> usize {
         self.election_tick.div_ceil(2)
     }
 
     /// An upper bound for [`RaftNodeSettings::election_timeout_ticks`].
     pub(super) fn election_ticks_max(&self) -> usize {
-        self.election_tick + self.election_extra.max(self.election_spread())
+        self.election_tick + self.election_extra.max(self.election_jitter_ticks())
     }
 
     pub(super) fn to_raft_config(&self, applied: u64) -> raft::Config {

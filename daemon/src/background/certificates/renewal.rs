@@ -88,7 +88,7 @@ pub async fn run_renewal_loop(engine: Arc<Engine>) {
     loop {
         let pause = match renew_if_due(&engine).await {
             Ok(()) => {
-                log_warnings_daily(&engine, polls);
+                log_certificate_warnings_daily(&engine, polls);
                 polls = polls.wrapping_add(1);
                 failures = 0;
                 POLL_INTERVAL
@@ -112,7 +112,7 @@ pub async fn run_renewal_loop(engine: Arc<Engine>) {
     }
 }
 
-fn log_warnings_daily(engine: &Engine, polls: u32) {
+fn log_certificate_warnings_daily(engine: &Engine, polls: u32) {
     if polls.is_multiple_of(WARN_EVERY) {
         for warning in served_certificate::certificate_warnings(engine) {
             tracing::warn!("{warning}");
@@ -139,7 +139,7 @@ fn own_host_names(engine: &Engine) -> Vec<String> {
 }
 
 /// Whether the certificate omits one of `hosts`. Clients that connect to that host would reject it.
-fn lacks_host(certificate: &CertSummary, hosts: &[String]) -> bool {
+fn certificate_lacks_any_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     hosts.iter().any(|host| {
         let name = match host.parse::<IpAddr>() {
             // A wildcard listen address never appears in a certificate.
@@ -156,7 +156,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
         |name| ca::read_certificate(&engine.data, name).map_err(NodeCertRenewalError::Certificate);
     let old = parse_first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
     let hosts = own_host_names(engine);
-    if !ca::is_renewal_due(&old, wall_now()) && !lacks_host(&old, &hosts) {
+    if !ca::is_renewal_due(&old, wall_now()) && !certificate_lacks_any_host(&old, &hosts) {
         return Ok(());
     }
     ensure_clock_trusted(engine)?;
@@ -197,7 +197,7 @@ fn ensure_clock_trusted(engine: &Engine) -> Result<(), NodeCertRenewalError> {
 /// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
 /// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
 /// corrected.
-fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), NodeCertRenewalError> {
+fn ensure_ca_already_valid(authority: &CertSummary, now: Time) -> Result<(), NodeCertRenewalError> {
     match now < authority.not_before {
         true => Err(NodeCertRenewalError::ClockBehind(authority.not_before)),
         false => Ok(()),
@@ -222,7 +222,7 @@ pub fn issue_member_certificate(
     let state = engine.applied.state();
     let (node, _) = state
         .member_by_raft_id(raft_id)
-        .filter(|(_, member)| is_same_key(&member.key_hash, &key_hash))
+        .filter(|(_, member)| is_same_key_hash(&member.key_hash, &key_hash))
         .ok_or(NodeCertRenewalError::NotAMember)?;
     let entry = state.config.redacted_value(&State::node_path(node)).unwrap_or_default();
     let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
@@ -241,7 +241,7 @@ pub fn issue_member_certificate(
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let ca = ca.map_err(NodeCertRenewalError::Certificate)?;
     let now = wall_now();
-    check_ca_not_before(&parse_first_certificate(&ca, "authority's")?, now)?;
+    ensure_ca_already_valid(&parse_first_certificate(&ca, "authority's")?, now)?;
     let authority =
         CertificateAuthority::new(&ca, key).map_err(NodeCertRenewalError::Certificate)?;
     authority
@@ -250,7 +250,7 @@ pub fn issue_member_certificate(
 }
 
 /// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
-fn is_same_key(one: &str, other: &str) -> bool {
+fn is_same_key_hash(one: &str, other: &str) -> bool {
     let hex = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
     hex(one) == hex(other)
 }
@@ -277,7 +277,7 @@ async fn request_certificate(
 ) -> Result<Bytes, PeerRpcError> {
     let master = cluster.remote_master().ok_or(PeerRpcError::NoPeers)?;
     let body = serde_json::to_vec(request).unwrap_or_default();
-    let post = peer_rpc::post_request("/certificate".to_owned(), body);
+    let post = peer_rpc::build_post_request("/certificate".to_owned(), body);
     cluster.request_peer(master, post, peer_rpc::RESPONSE_TIMEOUT).await
 }
 
@@ -291,8 +291,8 @@ mod tests {
     #[test]
     fn a_clock_from_before_the_authority_signs_nothing() {
         let authority = parse_first_certificate(&Pki::new().ca, "authority's").expect("it is read");
-        assert!(check_ca_not_before(&authority, NOW).is_ok());
-        let found = check_ca_not_before(&authority, Time(authority.not_before.0 - 1_000_000));
+        assert!(ensure_ca_already_valid(&authority, NOW).is_ok());
+        let found = ensure_ca_already_valid(&authority, Time(authority.not_before.0 - 1_000_000));
         let Err(NodeCertRenewalError::ClockBehind(begin)) = found else { panic!("it is signed") };
         assert_eq!(begin, authority.not_before);
     }
@@ -301,7 +301,8 @@ mod tests {
     fn a_node_that_moved_needs_a_certificate_for_its_new_address() {
         let certificate =
             parse_first_certificate(&Pki::new().node_certificate(), "present").expect("it is read");
-        let lacks = |hosts: [&str; 3]| lacks_host(&certificate, &hosts.map(str::to_owned));
+        let lacks =
+            |hosts: [&str; 3]| certificate_lacks_any_host(&certificate, &hosts.map(str::to_owned));
         assert!(!lacks(["0.0.0.0", "0:0::1", "N11.example"]) && !lacks(["127.0.0.11"; 3]));
         assert!(lacks(["127.0.0.11", "10.0.0.12", "::1"]) && lacks(["n12.example"; 3]));
     }

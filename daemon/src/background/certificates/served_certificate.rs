@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tiebeam_core::config_path::path;
 use tiebeam_core::{State, config_tree, general_settings};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{CertificateInput, CheckedCertificate};
+use tiebeam_jobs::environment_traits::{CertificateCheckRequest, CheckedCertificate};
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 
@@ -142,12 +142,12 @@ pub fn build_tls_config(
     let (chain, key, authorities) = parse_tls_material(&serving)?;
     let tls = ClientListenerTlsConfig::new(chain, key, &authorities, serving.mode);
     let tls = tls.map_err(ServedCertificateError::Serve)?;
-    install_join_certificate(data, keys, &tls)?;
+    set_certificate_for_joiners(data, keys, &tls)?;
     Ok(Arc::new(tls))
 }
 
 /// Serves the node's own certificate, with its CA certificate, to joining nodes.
-fn install_join_certificate(
+fn set_certificate_for_joiners(
     data: &Path,
     keys: &NodeKeys,
     tls: &ClientListenerTlsConfig,
@@ -169,7 +169,7 @@ fn switch_served_certificate(engine: &Engine, state: &State) -> Result<(), Serve
     let (chain, key, authorities) = parse_tls_material(&serving)?;
     let replaced = engine.tls.replace_config(chain, key, &authorities, serving.mode);
     replaced.map_err(ServedCertificateError::Serve)?;
-    install_join_certificate(&engine.data, &engine.keys, &engine.tls)
+    set_certificate_for_joiners(&engine.data, &engine.keys, &engine.tls)
 }
 
 /// Reloads the served certificates from the latest State and the files. Call it after a certificate
@@ -181,7 +181,7 @@ pub fn reload_certificates(engine: &Engine) {
 }
 
 /// The config revision at which the `ssl` section last changed.
-fn ssl_revision(state: &State) -> Option<u64> {
+fn ssl_section_revision(state: &State) -> Option<u64> {
     state.config.revision_at(&path(&["ssl"]))
 }
 
@@ -194,16 +194,16 @@ fn ssl_revision(state: &State) -> Option<u64> {
 pub fn serve_latest_certificates(engine: &Engine) -> Result<Option<u64>, ServedCertificateError> {
     let state = engine.applied.state();
     switch_served_certificate(engine, &state)?;
-    Ok(ssl_revision(&state))
+    Ok(ssl_section_revision(&state))
 }
 
 /// Switches the certificates whenever State's `ssl` section changes, until the node stops. `served`
 /// is the revision that is being served initially.
-pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
+pub async fn reload_on_ssl_changes(engine: Arc<Engine>, mut served: Option<u64>) {
     let mut changes = engine.applied.watch_cluster_changes();
     loop {
         let state = engine.applied.state();
-        let newest = ssl_revision(&state);
+        let newest = ssl_section_revision(&state);
         if newest != served {
             served = newest;
             match switch_served_certificate(&engine, &state) {
@@ -232,7 +232,7 @@ const FOREIGN_CA_WARNING: &str = "\
 /// The certificate is invalid. The message names the offending parameter.
 pub fn validate_certificate(
     engine: &Engine,
-    offer: &CertificateInput,
+    offer: &CertificateCheckRequest,
 ) -> Result<CheckedCertificate, JobError> {
     let key = Secret::new(offer.key.clone());
     let now = crate::local::wall_clock::wall_now();

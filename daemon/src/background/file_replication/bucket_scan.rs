@@ -3,13 +3,13 @@
 //! Sizes are compared first, so that missing files are fetched at once after a start. A file is
 //! hashed once after a start, after each change, and once a day.
 
-use super::bucket_sync::{self, bucket_folder, has_copy};
+use super::bucket_sync::{self, bucket_folder, needs_folder_copy};
 use crate::engine::Engine;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, BucketFile};
-use tiebeamd_store::bucket_folder::BucketFolder;
+use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause grows with the number of files, so that an idle node stays idle.
@@ -28,9 +28,9 @@ fn queue_files_that_differ(
     }
 }
 
-fn queue_unlisted_copies(engine: &Engine, state: &State, folder: &BucketFolder) {
+fn queue_orphaned_copies(engine: &Engine, state: &State, folder: &BucketCopyDirectory) {
     for (bucket, _) in bucket_files::configured_buckets(&state.config) {
-        folder.visit_copies(&bucket, &mut |path| {
+        folder.for_each_copy(&bucket, &mut |path| {
             if !state.files.contains_key(path) {
                 engine.pending_files.queue_paths([path.into()]);
             }
@@ -44,18 +44,20 @@ fn scan(engine: &Engine) {
     let state = engine.applied.state();
     let failed = {
         let mut pending = engine.pending_files.lock();
-        pending.follow_state(&engine.applied.state());
+        pending.queue_changed_paths(&engine.applied.state());
         Vec::from_iter(pending.failures.keys().cloned())
     };
     engine.pending_files.queue_paths(failed);
     let store = &engine.file_store;
-    let copy = |path: &str| folder.as_ref().filter(|_| has_copy(path)).map(|it| it.copy_path(path));
+    let copy = |path: &str| {
+        folder.as_ref().filter(|_| needs_folder_copy(path)).map(|it| it.copy_path(path))
+    };
     queue_files_that_differ(engine, &state, |path, file| {
         store.file_size(&file.sha256.to_string()) == Some(file.bytes)
             && copy(path).is_none_or(|copy| copy.metadata().is_ok_and(|it| it.len() == file.bytes))
     });
     if let Some(folder) = &folder {
-        queue_unlisted_copies(engine, &state, folder);
+        queue_orphaned_copies(engine, &state, folder);
     }
     queue_files_that_differ(engine, &state, |path, file| {
         let digest = file.sha256.to_string();
@@ -79,7 +81,7 @@ pub async fn run_bucket_scan(engine: Arc<Engine>) {
     let mut rehashed = Instant::now();
     loop {
         if rehashed.elapsed() > REHASH_INTERVAL {
-            engine.file_store.verified.forget_all();
+            engine.file_store.verified.clear_cached_results();
             rehashed = Instant::now();
         }
         let scanner = engine.clone();

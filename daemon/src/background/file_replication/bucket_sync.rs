@@ -3,10 +3,10 @@
 //! A path is up to date when the store has its bytes and `files.folder` has its copy, or when it is
 //! not listed and has no copy.
 
-use super::fetch::{self, FILE_ROUTE, FileStoreError};
+use super::fetch::{self, FILE_ROUTE, FileReplicationError};
 use crate::cluster::lock;
 use crate::engine::Engine;
-use crate::engine::pending_files::FileSyncFailure;
+use crate::engine::bucket_sync_queue::FileSyncFailure;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::BTreeSet;
@@ -14,8 +14,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::bucket_files::{self, BucketFile, FileContent, PLUGIN_BUCKET, SECTION};
-use tiebeamd_store::bucket_folder::BucketFolder;
+use tiebeam_core::bucket_files::{self, BucketFile, FileDigestAndSize, PLUGIN_BUCKET, SECTION};
+use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 
 const CONCURRENT_PATHS_MAX: usize = 4;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -24,12 +24,12 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// therefore not undo what a newer State has asked for.
 static FOLDER_LOCK: Mutex<()> = Mutex::new(());
 
-pub fn bucket_folder(engine: &Engine) -> Option<BucketFolder> {
-    engine.settings.load().files.folder.as_deref().map(BucketFolder::below)
+pub fn bucket_folder(engine: &Engine) -> Option<BucketCopyDirectory> {
+    engine.settings.load().files.folder.as_deref().map(BucketCopyDirectory::in_files_folder)
 }
 
 /// Whether a file has a copy in `files.folder`.
-pub(super) fn has_copy(path: &str) -> bool {
+pub(super) fn needs_folder_copy(path: &str) -> bool {
     bucket_files::bucket_of(path) != PLUGIN_BUCKET
 }
 
@@ -49,11 +49,11 @@ pub(super) async fn wait_until_caught_up(engine: &Engine) -> bool {
 fn remove_outdated_copies(
     engine: &Engine,
     state: &State,
-    folder: &BucketFolder,
+    folder: &BucketCopyDirectory,
     bucket: &str,
 ) -> io::Result<()> {
     let mut result = Ok(());
-    folder.visit_copies(bucket, &mut |path| {
+    folder.for_each_copy(bucket, &mut |path| {
         let is_current = state.files.get(path).is_some_and(|file| {
             engine.file_store.verified.is_intact(&folder.copy_path(path), &file.sha256.to_string())
         });
@@ -76,21 +76,21 @@ pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
                 remove_outdated_copies(engine, &state, &folder, name)?;
             }
         }
-        folder.set_buckets(&buckets)
+        folder.reconcile_bucket_directories(&buckets)
     });
     engine.pending_files.lock().folder_error = result.as_ref().err().map(ToString::to_string);
     result
 }
 
-fn listed_content(engine: &Engine, path: &str) -> Option<FileContent> {
+fn expected_file_content(engine: &Engine, path: &str) -> Option<FileDigestAndSize> {
     engine.applied.state().files.get(path).map(BucketFile::content)
 }
 
-fn write_copy(
+fn write_folder_copy(
     engine: &Engine,
-    folder: &BucketFolder,
+    folder: &BucketCopyDirectory,
     path: &str,
-    content: FileContent,
+    content: FileDigestAndSize,
 ) -> io::Result<()> {
     let digest = content.sha256.to_string();
     let target = folder.copy_path(path);
@@ -111,35 +111,40 @@ fn write_copy(
     let staged = folder.stage_copy(engine.file_store.open(&digest)?)?;
     let _guard = lock(&FOLDER_LOCK);
     // If the file has changed meanwhile, its path is queued again.
-    if listed_content(engine, path) == Some(content) {
-        folder.place_copy(&staged, path)?;
-        engine.file_store.verified.note_written(&target, &digest);
+    if expected_file_content(engine, path) == Some(content) {
+        folder.rename_staged_copy(&staged, path)?;
+        engine.file_store.verified.mark_intact(&target, &digest);
     }
     Ok(())
 }
 
-fn remove_copy(engine: &Engine, folder: &BucketFolder, path: &str) -> io::Result<()> {
+fn remove_copy(engine: &Engine, folder: &BucketCopyDirectory, path: &str) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
     let is_ours = folder.has_bucket(bucket_files::bucket_of(path));
-    match listed_content(engine, path) {
+    match expected_file_content(engine, path) {
         None if is_ours => folder.remove_copy(path),
         _ => Ok(()),
     }
 }
 
-async fn update_disk(engine: &Arc<Engine>, path: &Arc<str>) -> Result<(), FileStoreError> {
-    let content = listed_content(engine, path);
+async fn fetch_or_remove_file(
+    engine: &Arc<Engine>,
+    path: &Arc<str>,
+) -> Result<(), FileReplicationError> {
+    let content = expected_file_content(engine, path);
     if let Some(content) = content {
-        fetch::ensure_stored(engine, content, FILE_ROUTE, None).await?;
+        fetch::fetch_file_if_missing(engine, content, FILE_ROUTE, None).await?;
     }
-    let Some(folder) = bucket_folder(engine).filter(|_| has_copy(path)) else { return Ok(()) };
+    let Some(folder) = bucket_folder(engine).filter(|_| needs_folder_copy(path)) else {
+        return Ok(());
+    };
     let engine = engine.clone();
     let path = path.clone();
     let updated = tokio::task::spawn_blocking(move || match content {
-        Some(content) => write_copy(&engine, &folder, &path, content),
+        Some(content) => write_folder_copy(&engine, &folder, &path, content),
         None => remove_copy(&engine, &folder, &path),
     });
-    updated.await.map_err(io::Error::from).flatten().map_err(FileStoreError::Write)
+    updated.await.map_err(io::Error::from).flatten().map_err(FileReplicationError::Write)
 }
 
 /// Does the pending work for a path. It must not be cancelled, because the path has left the queue.
@@ -147,14 +152,14 @@ pub async fn sync_path(engine: Arc<Engine>, path: Arc<str>) {
     let _permit = engine.pending_files.paths.acquire(&path).await;
     let is_pending = {
         let mut pending = engine.pending_files.lock();
-        pending.follow_state(&engine.applied.state());
+        pending.queue_changed_paths(&engine.applied.state());
         pending.take(&path)
     };
     if !is_pending {
         return;
     }
-    let failure = update_disk(&engine, &path).await.err().map(|error| match error {
-        FileStoreError::Missing => FileSyncFailure::Missing,
+    let failure = fetch_or_remove_file(&engine, &path).await.err().map(|error| match error {
+        FileReplicationError::Missing => FileSyncFailure::Missing,
         other => FileSyncFailure::Local(other.to_string()),
     });
     let mut pending = engine.pending_files.lock();
@@ -167,7 +172,7 @@ pub async fn sync_path(engine: Arc<Engine>, path: Arc<str>) {
     }
 }
 
-fn buckets_revision(state: &State) -> Option<u64> {
+fn buckets_section_revision(state: &State) -> Option<u64> {
     state.config.get_by_segments(&[SECTION]).map(|section| section.revision())
 }
 
@@ -182,7 +187,7 @@ pub async fn run_bucket_sync(engine: Arc<Engine>) {
     let mut busy = BTreeSet::<Arc<str>>::new();
     let mut last: Arc<str> = Arc::from("");
     loop {
-        let newest = buckets_revision(&engine.applied.state());
+        let newest = buckets_section_revision(&engine.applied.state());
         if std::mem::replace(&mut revision, newest) != newest {
             let engine = engine.clone();
             // `problems` reports an error.
@@ -190,9 +195,9 @@ pub async fn run_bucket_sync(engine: Arc<Engine>) {
         }
         {
             let mut pending = engine.pending_files.lock();
-            pending.follow_state(&engine.applied.state());
+            pending.queue_changed_paths(&engine.applied.state());
             while busy.len() < CONCURRENT_PATHS_MAX
-                && let Some(path) = pending.next_queued(&last, |path| busy.contains(path))
+                && let Some(path) = pending.next_queued_path(&last, |path| busy.contains(path))
             {
                 last = path.clone();
                 busy.insert(path.clone());

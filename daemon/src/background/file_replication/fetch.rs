@@ -1,11 +1,11 @@
 //! Gets a file into this node's store, from any member that has it intact.
 
 use super::with_file_store;
-use crate::cluster::peer_download::{DownloadError, PeerFile};
+use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
 use crate::engine::Engine;
 use std::io;
 use std::time::Duration;
-use tiebeam_core::bucket_files::FileContent;
+use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_proto::report;
 use tiebeamd_store::keyed_limiter::KeyedPermit;
 use tokio::sync::Semaphore;
@@ -16,18 +16,20 @@ static LONG_HASHES: Semaphore = Semaphore::const_new(2);
 
 /// A peer request for the chunks of a stored file.
 #[derive(Clone, Copy, Debug)]
-pub struct ChunkRoute {
+pub struct FileChunkEndpoint {
     pub name: &'static str,
     pub chunk_bytes: usize,
 }
 
 /// Released versions know only this route, and expect chunks of this size.
-pub const IMAGE_ROUTE: ChunkRoute = ChunkRoute { name: "image", chunk_bytes: 4 << 20 };
+pub const IMAGE_ROUTE: FileChunkEndpoint =
+    FileChunkEndpoint { name: "image", chunk_bytes: 4 << 20 };
 /// Its chunks are smaller, because many transfers may run at once.
-pub const FILE_ROUTE: ChunkRoute = ChunkRoute { name: "file", chunk_bytes: 512 << 10 };
+pub const FILE_ROUTE: FileChunkEndpoint =
+    FileChunkEndpoint { name: "file", chunk_bytes: 512 << 10 };
 
 #[derive(Debug, thiserror::Error)]
-pub enum FileStoreError {
+pub enum FileReplicationError {
     #[error("the disk is nearly full")]
     DiskFull,
     #[error("no node that answers has the file")]
@@ -36,11 +38,13 @@ pub enum FileStoreError {
     Write(io::Error),
 }
 
-impl From<io::Error> for FileStoreError {
-    fn from(error: io::Error) -> FileStoreError {
+impl From<io::Error> for FileReplicationError {
+    fn from(error: io::Error) -> FileReplicationError {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FileStoreError::DiskFull,
-            _ => FileStoreError::Write(error),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                FileReplicationError::DiskFull
+            }
+            _ => FileReplicationError::Write(error),
         }
     }
 }
@@ -64,9 +68,9 @@ pub async fn has_all_files(engine: &Engine) -> bool {
 
 /// Checks this node's copy. The blocking thread owns the permits, because a caller that goes away
 /// does not stop it.
-async fn verify_stored(
+async fn verify_local_file(
     engine: &Engine,
-    content: FileContent,
+    content: FileDigestAndSize,
     permit: KeyedPermit,
 ) -> io::Result<(bool, KeyedPermit)> {
     let digest = content.sha256.to_string();
@@ -80,34 +84,34 @@ async fn verify_stored(
     };
     let verified = with_file_store(engine, move |store| {
         let _hashing = hashing;
-        store.restart_grace_period(&digest);
+        store.postpone_garbage_collection(&digest);
         Ok((store.has_intact_file(&digest), permit))
     });
     verified.await
 }
 
 /// Ensures that this node has an intact copy. `first` is the member to ask first.
-pub async fn ensure_stored(
+pub async fn fetch_file_if_missing(
     engine: &Engine,
-    content: FileContent,
-    route: ChunkRoute,
+    content: FileDigestAndSize,
+    route: FileChunkEndpoint,
     first: Option<u64>,
-) -> Result<(), FileStoreError> {
+) -> Result<(), FileReplicationError> {
     let digest = content.sha256.to_string();
     let permit = engine.pending_files.digests.acquire(&digest).await;
-    let (is_stored, _permit) = verify_stored(engine, content, permit).await?;
+    let (is_stored, _permit) = verify_local_file(engine, content, permit).await?;
     if is_stored {
         return Ok(());
     }
     if !has_room_for(engine, content.bytes) {
-        return Err(FileStoreError::DiskFull);
+        return Err(FileReplicationError::DiskFull);
     }
     let mut members = engine.cluster.other_members();
     // Only the master hears from every member, so only there does silence mean that one is down.
     members.retain(|member| !engine.is_master() || engine.cluster.is_online(*member));
     members.sort_by_key(|member| Some(*member) != first);
     for member in members {
-        let wanted = PeerFile {
+        let wanted = PeerDownloadRequest {
             member: Some(member),
             path: format!("/{}/{digest}", route.name),
             chunk_bytes: route.chunk_bytes,
@@ -121,10 +125,10 @@ pub async fn ensure_stored(
                 with_file_store(engine, |store| store.commit(file)).await?;
                 return Ok(());
             }
-            Err(DownloadError::Stopped) => return Err(FileStoreError::DiskFull),
-            Err(DownloadError::Write(error)) => return Err(error.into()),
+            Err(PeerDownloadError::Stopped) => return Err(FileReplicationError::DiskFull),
+            Err(PeerDownloadError::Write(error)) => return Err(error.into()),
             Err(error) => tracing::debug!(digest, member, why = report::chain(&error), "no file"),
         }
     }
-    Err(FileStoreError::Missing)
+    Err(FileReplicationError::Missing)
 }

@@ -7,7 +7,7 @@ use crate::local::keys::cluster_key::random_bytes;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::bucket_files::FileContent;
+use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, images_from_config};
 use tiebeam_proto::canonical::hex;
@@ -23,15 +23,18 @@ pub async fn new_staging_dir(engine: &Engine) -> io::Result<FirmwareStagingDir> 
 
 /// Ensures that this node has a complete copy of `file`, and fetches it from another member if
 /// necessary.
-pub async fn ensure_local_copy(engine: &Engine, file: &FirmwareFileNameSizeHash) -> io::Result<()> {
+pub async fn fetch_image_if_missing(
+    engine: &Engine,
+    file: &FirmwareFileNameSizeHash,
+) -> io::Result<()> {
     let sha256 = FileDigest::parse(&file.sha256).ok_or(io::ErrorKind::InvalidInput)?;
     let keeps_images = engine.settings.load().images.listen.is_some()
         || engine.applied.state().voters().any(|(node, _)| node == engine.identity.node_id);
     if !keeps_images && engine.file_store.file_size(&file.sha256).is_none() {
         return Err(io::Error::other("this node stores no images"));
     }
-    let content = FileContent { sha256, bytes: file.bytes };
-    fetch::ensure_stored(engine, content, IMAGE_ROUTE, None).await.map_err(io::Error::other)
+    let content = FileDigestAndSize { sha256, bytes: file.bytes };
+    fetch::fetch_file_if_missing(engine, content, IMAGE_ROUTE, None).await.map_err(io::Error::other)
 }
 
 /// Fetches missing images until the node stops.
@@ -42,12 +45,14 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
         }
         // An archive may have left its bucket, and is then fetched by nothing else.
         for archive in tiebeam_core::plugins::plugin_archives(&engine.applied.state().config) {
-            if let Err(error) = fetch::ensure_stored(&engine, archive, FILE_ROUTE, None).await {
+            if let Err(error) =
+                fetch::fetch_file_if_missing(&engine, archive, FILE_ROUTE, None).await
+            {
                 tracing::debug!(%archive.sha256, %error, "no copy of a plug-in is here");
             }
         }
         for (image, about) in images_from_config(&engine.applied.state().config) {
-            if let Err(error) = ensure_local_copy(&engine, &about.file).await {
+            if let Err(error) = fetch_image_if_missing(&engine, &about.file).await {
                 tracing::debug!(image, %error, "no copy of an image is here");
             }
         }

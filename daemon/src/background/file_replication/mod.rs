@@ -3,9 +3,9 @@
 pub mod bucket_scan;
 pub mod bucket_sync;
 pub mod fetch;
+pub mod garbage_collection;
 pub mod images;
-pub mod majority;
-pub mod sweep;
+pub mod upload_replication;
 
 use crate::engine::Engine;
 use std::io;

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase};
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
@@ -20,7 +20,7 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
     for (name, database) in database_config::databases(&state) {
         let mut samples = Vec::new();
         if database.instance_nodes().contains(&engine.identity.node_id) {
-            samples.extend(instance_samples(engine, &database));
+            samples.extend(local_instance_gauges(engine, &database));
         }
         if engine.is_master() {
             let backup_end_s = database.config.backup_end_s.map(i64::unsigned_abs);
@@ -29,7 +29,7 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
                 "End of the newest backup, Unix time",
                 backup_end_s,
             ));
-            samples.extend(database_samples(&engine.database_health(&state, database)));
+            samples.extend(database_health_gauges(&engine.database_health(&state, database)));
         }
         let label = [("database", name)];
         for (metric, help, value) in samples {
@@ -43,9 +43,11 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
     }
 }
 
-fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSample; 7] {
-    let status = engine.database_statuses.fresh_local(&database.config.id).unwrap_or_default();
-    let is_up = matches!(status.role, InstanceRole::Primary | InstanceRole::Standby);
+fn local_instance_gauges(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSample; 7] {
+    let status =
+        engine.database_statuses.recent_local_status(&database.config.id).unwrap_or_default();
+    let is_up =
+        matches!(status.role, PostgresInstanceRole::Primary | PostgresInstanceRole::Standby);
     let is_primary = engine.is_writable_primary(database);
     let lag_bytes = status.replay_lag_bytes.filter(|_| is_up).or(is_primary.then_some(0));
     [
@@ -67,7 +69,7 @@ fn instance_samples(engine: &Engine, database: &ResolvedDatabase) -> [GaugeSampl
     ]
 }
 
-fn database_samples(health: &DatabaseHealth) -> [GaugeSample; 5] {
+fn database_health_gauges(health: &DatabaseHealth) -> [GaugeSample; 5] {
     let config = &health.database.config;
     let has_standbys = config.active.len() + config.vacancies > 1;
     let wants_failover = config.running && has_standbys && health.database.is_synchronous();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{self, directories_lock_path};
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,14 +44,15 @@ pub async fn scan_volume_directories(engine: Arc<Engine>) {
             continue;
         }
         let scanner = engine.clone();
-        let scan = tokio::task::spawn_blocking(move || unknown_directories(&scanner, &settings));
+        let scan =
+            tokio::task::spawn_blocking(move || find_orphaned_directories(&scanner, &settings));
         if let Some(Ok(found)) = engine.stop.run_until_cancelled(scan).await {
             engine.database_statuses.unknown_directories.send_replace(found);
         }
     }
 }
 
-fn unknown_directories(engine: &Engine, settings: &DatabaseNodeSettings) -> Vec<PathBuf> {
+fn find_orphaned_directories(engine: &Engine, settings: &DatabaseNodeSettings) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for (name, volume) in database_config::volumes(&engine.applied.state()) {
         let Some(disk) = settings.disks.get(&volume.disk) else { continue };

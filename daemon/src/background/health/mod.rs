@@ -1,16 +1,16 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
 mod address_mismatch;
+mod bucket_file_problems;
 mod database_metrics;
 pub mod database_problems;
-mod file_problems;
 pub mod prometheus_metrics;
-mod service_problems;
 pub mod support_archive;
+mod token_and_template_problems;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
-use crate::state::metrics::CompactionBacklog;
+use crate::state::metrics::LogCompactionBacklog;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         "history": {
             "oldest": engine.history.oldest_index(),
             "newest": engine.history.newest_index(),
-            "whole_from": engine.history.contiguous_from(),
+            "whole_from": engine.history.first_contiguous_index(),
             "missing": engine.history.missing_record_count(),
             "durable": engine.history_thread.metrics().durable.load(Relaxed),
             "lag_records": lag_records,
@@ -159,7 +159,7 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
             );
         }
     }
-    service_problems::cluster_problems(engine, &state)
+    token_and_template_problems::cluster_problems(engine, &state)
         .into_iter()
         .for_each(|(key, text)| add(key, text));
     let holders = state.locks_in_doubt().count();
@@ -199,11 +199,11 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         let text = "the hot index is out of use: the newest jobs are not found here";
         add("hot_index", text.to_owned());
     }
-    if engine.metrics.snapshot_missing.since_failure().is_some() {
+    if engine.metrics.snapshot_missing.time_since_failure().is_some() {
         let text = "no snapshot can be written: the log here does not get shorter";
         add("snapshot", text.to_owned());
     }
-    if crate::local::self_restart::is_binary_replaced_in_systemd() {
+    if crate::local::self_restart::needs_restart_after_upgrade() {
         add(
             "outdated",
             "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
@@ -221,8 +221,10 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         .into_iter()
         .for_each(|text| add("address", text));
     database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
-    file_problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
-    service_problems::drift_problems().into_iter().for_each(|text| add("drift", text));
+    bucket_file_problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
+    token_and_template_problems::template_drift_problems()
+        .into_iter()
+        .for_each(|text| add("drift", text));
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));
@@ -259,7 +261,7 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
 fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     let own = engine.identity.node_id;
     let hangs = |(node, member): &(&u32, &Member)| {
-        let report = engine.cluster.current_term_report(member.raft_id);
+        let report = engine.cluster.member_report_in_current_term(member.raft_id);
         **node != own && report.is_some_and(|report| report.log_stalls)
     };
     let text = |(node, _)| format!("the disk under the log of node {node} does not answer");
@@ -267,8 +269,8 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
 }
 
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
-fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
-    let waited = held_back.wait_time().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
+fn compaction_problem(held_back: &LogCompactionBacklog) -> Option<String> {
+    let waited = held_back.blocked_duration().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
     let entries = held_back.blocked_entries();
     let seconds = waited.as_secs();
     Some(format!(
@@ -297,8 +299,8 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     let chain = engine.applied.state().chain;
     // Sync the history up to the newest record in the replicated state, so that the last link of
     // the second hash chain (over record digests) can be checked.
-    let _ = engine.history_thread.sync_to(chain.index);
-    let mut report = engine.history.verify(expected_digest_chain(&chain)).map_err(|error| {
+    let _ = engine.history_thread.wait_until_durable(chain.index);
+    let mut report = engine.history.verify(expected_digest_chain_bounds(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
@@ -306,7 +308,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     // Read the state again, because more records of read-only jobs may have been pruned during the
     // verification.
     let reads_below = engine.applied.state().chain.reads_below;
-    report.check_pruning(engine.history.folder(), reads_below);
+    report.report_premature_pruning(engine.history.folder(), reads_below);
     let mut problems: Vec<Value> = report
         .problems
         .iter()
@@ -340,7 +342,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
 
 /// The expected bounds and head of the second hash chain, which hashes record digests, according to
 /// the replicated state.
-pub fn expected_digest_chain(chain: &HistoryChainEnds) -> HistoryDigestChainBounds {
+pub fn expected_digest_chain_bounds(chain: &HistoryChainEnds) -> HistoryDigestChainBounds {
     let HistoryDigestChainHead { first, begin, head } = chain.proof;
     HistoryDigestChainBounds { first, begin, last: chain.index, head }
 }

@@ -3,7 +3,7 @@
 //! Labels come from bounded sets, such as outcomes and the names of databases.
 
 use crate::engine::Engine;
-use crate::state::metrics::OutcomeLabel;
+use crate::state::metrics::JobOutcomeMetricLabel;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,7 +18,7 @@ pub fn render_metrics(engine: &Engine) -> String {
     // Initialize each counter with 0, because Prometheus misses the first increase of a counter
     // that appears later.
     for outcome in tiebeam_proto::Outcome::ALL {
-        metrics.jobs.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc_by(0);
+        metrics.jobs.get_or_create(&JobOutcomeMetricLabel { outcome: outcome.name() }).inc_by(0);
     }
     registry.register("jobs", "Jobs archived, by outcome", metrics.jobs.clone());
     let counters = [
@@ -31,15 +31,16 @@ pub fn render_metrics(engine: &Engine) -> String {
     for (name, help, counter) in counters {
         registry.register(name, help, counter.clone());
     }
-    for (name, help, value) in atomic_counters(engine) {
+    for (name, help, value) in log_and_peer_counters(engine) {
         let counter: Counter = Counter::default();
         counter.inc_by(value);
         registry.register(name, help, counter);
     }
     let problems = super::health_report(engine)["problems"].as_array().map_or(0, Vec::len);
     let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
-    let gauges = collect_gauges(engine).into_iter().chain(super::file_problems::gauges(engine));
-    let gauges = gauges.chain(super::service_problems::gauges(engine));
+    let gauges =
+        collect_gauges(engine).into_iter().chain(super::bucket_file_problems::gauges(engine));
+    let gauges = gauges.chain(super::token_and_template_problems::gauges(engine));
     for (name, help, value) in gauges.chain(problems).chain(certificate_gauges(engine)) {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
@@ -54,7 +55,7 @@ pub fn render_metrics(engine: &Engine) -> String {
 }
 
 /// The counters that other threads keep in atomics.
-fn atomic_counters(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
+fn log_and_peer_counters(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let metrics = &engine.metrics;
     let mut counted = vec![
         ("log_syncs", "Syncs of the raft log", metrics.log_syncs.load(Ordering::Relaxed)),
@@ -182,7 +183,7 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         (
             "history_whole_from",
             "Oldest record without a gap above it",
-            engine.history.contiguous_from(),
+            engine.history.first_contiguous_index(),
         ),
         (
             "blobs_short",

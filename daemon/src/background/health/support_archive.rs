@@ -336,10 +336,10 @@ mod tests {
     #[test]
     fn large_records_and_long_jobs_in_the_period_are_included() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, sample_job_record};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
         let data = ScratchFolder::new();
         let mut maker = RecordGenerator::new();
-        let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(data.path(), None))
+        let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data.path(), None))
             .expect("a history");
         for index in 1..=60 {
             let mut record = sample_job_record(index);
@@ -370,14 +370,14 @@ mod tests {
     #[test]
     fn unreadable_records_are_listed_and_hide_no_older_ones() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
         let data = ScratchFolder::new();
         let start =
             HistoryOptions { segment_bytes: 1, ..HistoryOptions::in_data_dir(data.path(), None) };
-        let thread = RunningHistory::spawn(&start).expect("a history");
+        let thread = RunningHistoryStore::spawn(&start).expect("a history");
         for group in RecordGenerator::new().next_jobs(9).chunks(3) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));
-            thread.handle.sync_to(group[2].link.index).expect("durable");
+            thread.handle.wait_until_durable(group[2].link.index).expect("durable");
         }
         // Flip a bit in the middle segment once it is sealed.
         let path = data.path().join("history/00000000000000000004.seg");
@@ -386,7 +386,7 @@ mod tests {
         let mut bytes = std::fs::read(&path).expect("a segment");
         bytes[100] ^= 1;
         std::fs::write(&path, bytes).expect("written");
-        let thread = RunningHistory::spawn(&start).expect("a history");
+        let thread = RunningHistoryStore::spawn(&start).expect("a history");
         let text = records_in_period(&thread.history, Time(BASE_TIME_US), Time(i64::MAX));
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report::chain;
 use tiebeamd_store::history::{
-    BackfillOutcome, HistoryError, HistoryWriterHandle, RecordBatch, RecordBatchError,
+    BackfillBatchDecodeError, BackfillOutcome, HistoryBackfillBatch, HistoryError,
+    HistoryWriterHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +40,7 @@ const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 
 /// A request for one batch of missing history records. The batch ends at index `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BackfillRequest {
+pub struct HistoryBackfillRequest {
     /// Index of the oldest wanted record.
     pub from: u64,
     /// A counter that selects the member to ask. The counter increases with every failure, so that
@@ -51,7 +52,7 @@ pub struct BackfillRequest {
 }
 
 #[derive(Clone, Debug)]
-pub struct BackfillResponse {
+pub struct HistoryBackfillResponse {
     /// The member's raft id.
     pub member: u64,
     /// The encoded batch. Empty if the member does not have the records.
@@ -70,7 +71,7 @@ pub struct BackfillFetchError {
 #[derive(Debug, thiserror::Error)]
 enum HistoryBatchRejection {
     #[error("it sent no parcel")]
-    Malformed(#[source] RecordBatchError),
+    Malformed(#[source] BackfillBatchDecodeError),
     #[error("it sent records {0} to {1}")]
     WrongRange(u64, u64),
     #[error("what it sent does not belong there")]
@@ -88,7 +89,7 @@ enum BackfillBatchOutcome {
 
 /// Selects the member to ask next, and the delay before the request.
 #[derive(Debug, Default)]
-struct BackfillPacer {
+struct HistoryBackfillPacer {
     turn: usize,
     /// Number of failures since the last stored batch.
     failures: u32,
@@ -96,7 +97,7 @@ struct BackfillPacer {
     logged: BTreeSet<u64>,
 }
 
-impl BackfillPacer {
+impl HistoryBackfillPacer {
     /// Records a stored batch and returns the delay before the next request.
     fn delay_after_success(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
@@ -106,7 +107,7 @@ impl BackfillPacer {
 
     /// Records a failure. Returns the delay before the next request, and whether to log the
     /// failure.
-    fn on_failure(&mut self, member: Option<u64>) -> (Duration, bool) {
+    fn record_failure(&mut self, member: Option<u64>) -> (Duration, bool) {
         self.turn = self.turn.wrapping_add(1);
         let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
         self.failures = self.failures.saturating_add(1);
@@ -116,8 +117,8 @@ impl BackfillPacer {
 
     /// Resets the backoff when the history has no gap, so that failures for the next gap are logged
     /// again. Returns the poll interval.
-    fn on_idle(&mut self) -> Duration {
-        *self = BackfillPacer { turn: self.turn, ..BackfillPacer::default() };
+    fn reset_backoff(&mut self) -> Duration {
+        *self = HistoryBackfillPacer { turn: self.turn, ..HistoryBackfillPacer::default() };
         POLL_INTERVAL
     }
 }
@@ -125,7 +126,7 @@ impl BackfillPacer {
 /// Fills gaps of this node's history from the other members until the node stops.
 pub async fn run_backfill(engine: Arc<Engine>) {
     let cluster = engine.cluster.clone();
-    let fetch = move |request: BackfillRequest| -> BoxFuture<'static, _> {
+    let fetch = move |request: HistoryBackfillRequest| -> BoxFuture<'static, _> {
         let cluster = cluster.clone();
         Box::pin(async move {
             let others = cluster.other_members();
@@ -134,7 +135,7 @@ pub async fn run_backfill(engine: Arc<Engine>) {
                 return Err(BackfillFetchError { member: None, source: PeerRpcError::NoPeers });
             };
             match request_batch(&cluster, member, request.from, request.to).await {
-                Ok(bytes) => Ok(BackfillResponse { member, bytes }),
+                Ok(bytes) => Ok(HistoryBackfillResponse { member, bytes }),
                 Err(source) => Err(BackfillFetchError { member: Some(member), source }),
             }
         })
@@ -147,11 +148,13 @@ pub async fn run_backfill(engine: Arc<Engine>) {
 /// timeout.
 pub async fn fill_gaps<F>(handle: HistoryWriterHandle, fetch: F, stop: CancellationToken)
 where
-    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>
+    F: Fn(
+            HistoryBackfillRequest,
+        ) -> BoxFuture<'static, Result<HistoryBackfillResponse, BackfillFetchError>>
         + Send
         + Sync,
 {
-    let mut pacer = BackfillPacer::default();
+    let mut pacer = HistoryBackfillPacer::default();
     let work = async {
         loop {
             let pause = backfill_batch(&handle, &fetch, &mut pacer).await;
@@ -168,21 +171,23 @@ where
 async fn backfill_batch<F>(
     handle: &HistoryWriterHandle,
     fetch: &F,
-    pacer: &mut BackfillPacer,
+    pacer: &mut HistoryBackfillPacer,
 ) -> Duration
 where
-    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>,
+    F: Fn(
+        HistoryBackfillRequest,
+    ) -> BoxFuture<'static, Result<HistoryBackfillResponse, BackfillFetchError>>,
 {
     let wanted = match run_blocking(handle, HistoryWriterHandle::next_missing_range).await {
         Some(Ok(Some(wanted))) => wanted,
-        Some(Ok(None)) => return pacer.on_idle(),
+        Some(Ok(None)) => return pacer.reset_backoff(),
         Some(Err(error)) => return log_store_error_and_get_delay(&error),
         None => return DISK_ERROR_DELAY,
     };
-    let request = BackfillRequest { from: wanted.0, to: wanted.1, turn: pacer.turn };
+    let request = HistoryBackfillRequest { from: wanted.0, to: wanted.1, turn: pacer.turn };
     let response = match fetch(request).await {
         Ok(sent) => sent,
-        Err(error) => return on_member_failure(pacer, request, error.member, &error),
+        Err(error) => return back_off_after_failure(pacer, request, error.member, &error),
     };
     let begun = Instant::now();
     let member = response.member;
@@ -191,7 +196,7 @@ where
         Some(BackfillBatchOutcome::Stored) => pacer.delay_after_success(size, begun.elapsed()),
         Some(BackfillBatchOutcome::Stale) => Duration::ZERO,
         Some(BackfillBatchOutcome::Refused(why)) => {
-            on_member_failure(pacer, request, Some(member), &why)
+            back_off_after_failure(pacer, request, Some(member), &why)
         }
         Some(BackfillBatchOutcome::Failed(error)) => log_store_error_and_get_delay(&error),
         None => DISK_ERROR_DELAY,
@@ -210,10 +215,10 @@ async fn run_blocking<T: Send + 'static>(
 /// Decodes, verifies and stores a fetched batch.
 fn store_batch(
     handle: &HistoryWriterHandle,
-    request: BackfillRequest,
+    request: HistoryBackfillRequest,
     bytes: &[u8],
 ) -> BackfillBatchOutcome {
-    let batch = match RecordBatch::decode(bytes) {
+    let batch = match HistoryBackfillBatch::decode(bytes) {
         Ok(batch) => batch,
         Err(error) => {
             return BackfillBatchOutcome::Refused(HistoryBatchRejection::Malformed(error));
@@ -239,13 +244,13 @@ fn log_store_error_and_get_delay(error: &HistoryError) -> Duration {
     DISK_ERROR_DELAY
 }
 
-fn on_member_failure(
-    pacer: &mut BackfillPacer,
-    request: BackfillRequest,
+fn back_off_after_failure(
+    pacer: &mut HistoryBackfillPacer,
+    request: HistoryBackfillRequest,
     member: Option<u64>,
     error: &dyn Error,
 ) -> Duration {
-    let (pause, should_log) = pacer.on_failure(member);
+    let (pause, should_log) = pacer.record_failure(member);
     if should_log {
         let from = request.from;
         let to = request.to;
@@ -286,16 +291,16 @@ mod tests {
     use tiebeam_proto::record::Archived;
     use tiebeam_testkit::eventually_async;
     use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-    use tiebeamd_store::history::{History, HistoryOptions, RunningHistory};
+    use tiebeamd_store::history::{History, HistoryOptions, RunningHistoryStore};
 
-    fn spawn(folder: &ScratchFolder, head: Head) -> RunningHistory {
-        RunningHistory::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
+    fn spawn(folder: &ScratchFolder, head: Head) -> RunningHistoryStore {
+        RunningHistoryStore::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
     }
 
-    fn filled(folder: &ScratchFolder, records: &[Archived]) -> RunningHistory {
+    fn filled(folder: &ScratchFolder, records: &[Archived]) -> RunningHistoryStore {
         let thread = spawn(folder, Head::EMPTY);
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-        thread.handle.sync_to(records.len() as u64).unwrap();
+        thread.handle.wait_until_durable(records.len() as u64).unwrap();
         thread
     }
 
@@ -305,8 +310,8 @@ mod tests {
         nth: usize,
         sound: &History,
         liar: &History,
-        request: BackfillRequest,
-    ) -> Result<BackfillResponse, BackfillFetchError> {
+        request: HistoryBackfillRequest,
+    ) -> Result<HistoryBackfillResponse, BackfillFetchError> {
         let member = nth as u64 + 1;
         let batch = |history: &History| -> Bytes {
             history.encode_backfill_batch(request.from, request.to).unwrap().into()
@@ -322,7 +327,7 @@ mod tests {
             2 => batch(liar),
             _ => batch(sound),
         };
-        Ok(BackfillResponse { member, bytes })
+        Ok(HistoryBackfillResponse { member, bytes })
     }
 
     #[tokio::test]
@@ -342,7 +347,7 @@ mod tests {
             let asked = asked.clone();
             let sound = sound.history.clone();
             let liar = liar.history.clone();
-            move |ask: BackfillRequest| -> BoxFuture<'static, _> {
+            move |ask: HistoryBackfillRequest| -> BoxFuture<'static, _> {
                 asked.lock().unwrap().push(ask);
                 let sent = mock_response(ask.turn % 4, &sound, &liar, ask);
                 Box::pin(async move { sent })
@@ -369,23 +374,23 @@ mod tests {
 
     #[test]
     fn a_failing_member_is_logged_once_and_retried_with_backoff() {
-        let mut plan = BackfillPacer::default();
-        let first = plan.on_failure(Some(7));
+        let mut plan = HistoryBackfillPacer::default();
+        let first = plan.record_failure(Some(7));
         assert_eq!(
-            (first, plan.on_failure(Some(7))),
+            (first, plan.record_failure(Some(7))),
             ((RETRY_DELAY, true), (RETRY_DELAY * 2, false))
         );
-        assert_eq!(plan.on_failure(None), (RETRY_DELAY * 4, true));
+        assert_eq!(plan.record_failure(None), (RETRY_DELAY * 4, true));
         for _ in 0..100 {
-            plan.on_failure(Some(7));
+            plan.record_failure(Some(7));
         }
-        assert_eq!((plan.on_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
+        assert_eq!((plan.record_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
         // The delay enforces both the rate limit and the 50 % duty cycle.
         let second = Duration::from_secs(1);
         assert_eq!(plan.delay_after_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
         assert_eq!(plan.delay_after_success(10, second), second);
-        assert_eq!(plan.on_failure(Some(7)), (RETRY_DELAY, false));
-        plan.on_idle();
-        assert_eq!((plan.on_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));
+        assert_eq!(plan.record_failure(Some(7)), (RETRY_DELAY, false));
+        plan.reset_backoff();
+        assert_eq!((plan.record_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));
     }
 }

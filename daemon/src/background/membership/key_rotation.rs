@@ -138,7 +138,7 @@ fn is_rotation_pending(shared_key: &ClusterKeyStatus) -> bool {
 }
 
 /// Whether this node is the master and a rotation is pending.
-pub fn must_rotate_as_master(engine: &Engine) -> bool {
+pub fn is_rotation_due_here(engine: &Engine) -> bool {
     engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
 
@@ -154,9 +154,10 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
     let has_key = shared_key.number == 0
         || shared_key.used
         || engine.keys.key_number_if_present(shared_key) == shared_key.number;
-    let missed_for = engine.cluster.track_missing_key((!has_key).then_some(shared_key.number));
+    let missed_for =
+        engine.cluster.track_missing_cluster_key((!has_key).then_some(shared_key.number));
     if shared_key.due || missed_for.is_some_and(|so_long| so_long > LOST_AFTER) {
-        engine.cluster.track_missing_key(None);
+        engine.cluster.track_missing_cluster_key(None);
         return create_key(engine, shared_key).await;
     }
     if shared_key.number > 0
@@ -199,7 +200,9 @@ fn is_key_distributed(cluster: &ClusterHandle, state: &State) -> bool {
         let raft_id = member.raft_id;
         *node == cluster.node_id()
             || !cluster.is_online(raft_id)
-            || cluster.current_term_report(raft_id).is_some_and(|report| report.key == number)
+            || cluster
+                .member_report_in_current_term(raft_id)
+                .is_some_and(|report| report.key == number)
     })
 }
 

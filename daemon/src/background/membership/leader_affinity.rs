@@ -25,12 +25,7 @@ struct PreferredLeaderTracker(BTreeMap<u64, Instant>);
 impl PreferredLeaderTracker {
     /// Updates the tracker with `ready`, the voters that can take over leadership, best first.
     /// Returns the first voter that has been ready for at least the duration `steady`.
-    fn track_and_pick_stable(
-        &mut self,
-        ready: &[u64],
-        now: Instant,
-        steady: Duration,
-    ) -> Option<u64> {
+    fn pick_stable_voter(&mut self, ready: &[u64], now: Instant, steady: Duration) -> Option<u64> {
         self.0.retain(|node, _| ready.contains(node));
         for node in ready {
             self.0.entry(*node).or_insert(now);
@@ -76,9 +71,7 @@ impl PreferredLeaderHandover {
             true => preferred_voters(&engine.cluster, state),
             false => Vec::new(),
         };
-        if let Some(next) =
-            self.ready.track_and_pick_stable(&preferred, Instant::now(), self.steady)
-        {
+        if let Some(next) = self.ready.pick_stable_voter(&preferred, Instant::now(), self.steady) {
             tracing::info!(
                 node = RaftId(next).node(),
                 "a voter with a higher affinity gets the place"
@@ -101,7 +94,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let mut ready = PreferredLeaderTracker::default();
         let mut update = |at: u32, nodes: &[u64]| {
-            ready.track_and_pick_stable(nodes, begin + second * at, 10 * second)
+            ready.pick_stable_voter(nodes, begin + second * at, 10 * second)
         };
         assert_eq!(update(0, &[12, 13]), None);
         assert_eq!(update(9, &[13]), None, "12 was away");

@@ -49,7 +49,7 @@ pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
     let state = engine.applied.state();
     let floor = state.chain.floor_index.max(1);
     let metrics = engine.history_thread.metrics();
-    let history_from = engine.history.contiguous_start_at_or_above(floor);
+    let history_from = engine.history.first_index_after_gaps(floor);
     let log_stalls = engine.metrics.log_stalls.active_for().is_some();
     MemberProgressReport {
         term: 0,
@@ -59,7 +59,7 @@ pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
         history_from,
         wall_us: u64::try_from(engine.proposer.wall_now().0).unwrap_or(0),
         feature_level: u64::from(FEATURE_LEVEL),
-        key: engine.cluster.key_number(),
+        key: engine.cluster.cluster_key_number(),
         leaving: false,
         cannot_lead: log_stalls
             || history_from > floor
@@ -72,7 +72,7 @@ pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
 /// Makes the apply thread send this member's progress report to the master after every batch of
 /// applied entries. Client calls wait for that report, and waking another thread to send it would
 /// add latency.
-pub fn report_after_each_apply(engine: &Arc<Engine>) {
+pub fn install_progress_report_hook(engine: &Arc<Engine>) {
     let weak = Arc::downgrade(engine);
     engine.applied.set_batch_callback(Box::new(move || {
         if let Some(engine) = weak.upgrade().filter(|engine| !engine.stop.is_cancelled()) {
@@ -86,7 +86,7 @@ pub fn report_after_each_apply(engine: &Arc<Engine>) {
 pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThreadMessage>) {
     loop {
         if engine.role.borrow().leads {
-            let histories = engine.cluster.durable_ranges(build_member_report(&engine));
+            let histories = engine.cluster.durable_history_ranges(build_member_report(&engine));
             engine.cluster.broadcast_durable_ranges(&histories);
             // The send fails only if the node is stopping.
             let _ = raft.send(RaftThreadMessage::DurableRanges(histories.0));
@@ -100,7 +100,7 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThre
 
 /// Increments `jobs_waiting` while entries are being applied. Background work is then deferred on
 /// every member, and not only on the one that receives the calls.
-pub async fn signal_busy_while_applying(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+pub async fn defer_background_work_under_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.watch_applied_index();
     loop {
         tokio::select! {
@@ -126,7 +126,7 @@ pub async fn wait_and_mark_caught_up(engine: Arc<Engine>) {
     while !engine.cluster.is_caught_up() {
         if let Ok(index) = engine.proposer.read_index().await {
             engine.applied.wait_for_index(index).await;
-            engine.cluster.note_caught_up();
+            engine.cluster.mark_caught_up();
             tracing::info!(index, "caught up with what was committed at the start");
             return;
         }
@@ -155,7 +155,7 @@ const TASKS: [MembershipTask; 5] = [
     },
     MembershipTask {
         is_due: is_membership_step_due,
-        run: |engine| Box::pin(advance_membership(engine)),
+        run: |engine| Box::pin(propose_next_membership_change(engine)),
     },
     MembershipTask {
         is_due: key_rotation::lacks_newest_key,
@@ -166,7 +166,7 @@ const TASKS: [MembershipTask; 5] = [
         run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
     },
     MembershipTask {
-        is_due: key_rotation::must_rotate_as_master,
+        is_due: key_rotation::is_rotation_due_here,
         run: |engine| Box::pin(key_rotation::drive_rotation(engine)),
     },
 ];
@@ -209,7 +209,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
             _ = changes.changed() => {}
             _ = role.changed() => {}
             _ = published.changed() => {}
-            () = engine.cluster.wait_for_report() => {}
+            () = engine.cluster.wait_for_member_change_report() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
@@ -223,12 +223,12 @@ impl MembershipReconciler {
         let engine = &*self.engine;
         let state = engine.applied.state();
         key_rotation::activate_key(engine, &state.shared_key);
-        engine
-            .cluster
-            .set_key_number(u64::from(engine.keys.key_number_if_present(&state.shared_key)));
+        engine.cluster.set_cluster_key_number(u64::from(
+            engine.keys.key_number_if_present(&state.shared_key),
+        ));
         engine.cluster.send_report(|| build_member_report(engine));
         engine.cluster.open_snapshots.close_unused(open_snapshot_files::IDLE_TIMEOUT);
-        self.candidacy.update_and_maybe_transfer(engine, &state, &self.raft);
+        self.candidacy.update_and_transfer_leadership(engine, &state, &self.raft);
         self.balancer.transfer_leadership_if_due(engine, &state);
         self.refresh_peer_connections(&state);
     }
@@ -265,14 +265,14 @@ fn is_electable(state: &State, node: u32, is_complete: bool) -> bool {
 ///
 /// Voters cannot simply accept every certificate of the cluster, because that would admit removed
 /// members.
-fn earlier_joined_successor(
+fn successor_if_membership_denied(
     state: &State,
     own: u64,
     refusing: &[u32],
     answering: &[u64],
 ) -> Option<u64> {
     let is_refused = state.voters().any(|(node, _)| refusing.contains(&node));
-    let elders: Vec<u64> = state.earlier_voters(own).collect();
+    let elders: Vec<u64> = state.voters_joined_before(own).collect();
     let is_candidate = |next: &&u64| {
         let node = state.member_by_raft_id(**next).map(|(node, _)| node);
         elders.contains(next) && node.is_some_and(|node| !refusing.contains(&node))
@@ -289,7 +289,8 @@ fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -
     next.retain(|one| is_eligible_leader(&engine.cluster, state, *one));
     let refusing =
         engine.cluster.peers().map(|peers| peers.nodes_denying_membership()).unwrap_or_default();
-    let older_member = earlier_joined_successor(state, engine.cluster.raft_id, &refusing, &next);
+    let older_member =
+        successor_if_membership_denied(state, engine.cluster.raft_id, &refusing, &next);
     older_member.or(next.first().copied().filter(|_| !electable))
 }
 
@@ -322,7 +323,7 @@ impl LeaderEligibility {
     /// this node leads only if no member that joined earlier can. A node without its index of
     /// recent records (hot index) cannot look up the newest jobs, so it leads only if there would
     /// otherwise be no master.
-    fn update_and_maybe_transfer(
+    fn update_and_transfer_leadership(
         &mut self,
         engine: &Engine,
         state: &State,
@@ -402,7 +403,7 @@ fn is_membership_step_due(engine: &Engine) -> bool {
 }
 
 /// Proposes the next membership step, or else a higher feature level. Runs on the master.
-async fn advance_membership(engine: Arc<Engine>) {
+async fn propose_next_membership_change(engine: Arc<Engine>) {
     let state = engine.applied.state();
     if let Some(step) = next_membership_step(&engine.cluster, &state) {
         propose_membership_step(&engine, step).await;
@@ -437,7 +438,7 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
 
 /// Finds the first member that reports a supported feature level other than the one in State, and
 /// returns the `AutomaticMemberStatusChange::Supports` change that stores the reported level.
-fn supported_level_update(
+fn next_feature_level_update(
     cluster: &ClusterHandle,
     state: &State,
 ) -> Option<AutomaticMemberStatusChange> {
@@ -445,7 +446,8 @@ fn supported_level_update(
         let level = match *node == cluster.node_id() {
             true => FEATURE_LEVEL,
             false => {
-                u32::try_from(cluster.current_term_report(member.raft_id)?.feature_level).ok()?
+                u32::try_from(cluster.member_report_in_current_term(member.raft_id)?.feature_level)
+                    .ok()?
             }
         };
         let raft_id = member.raft_id;
@@ -471,11 +473,11 @@ fn next_membership_step(
     // Promote only a learner that responds. An offline voter would raise the quorum without
     // contributing to it.
     let due = |(node, member): &(&u32, &Member)| {
-        let report = cluster.current_term_report(member.raft_id);
+        let report = cluster.member_report_in_current_term(member.raft_id);
         report.is_some_and(|report| is_promotable(state, **node, member, &report))
     };
     let Some((node, member)) = state.members.iter().find(due) else {
-        return supported_level_update(cluster, state);
+        return next_feature_level_update(cluster, state);
     };
     let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
     Some(AutomaticMemberStatusChange::Seated { change })
@@ -490,13 +492,13 @@ fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberProgr
 
 /// Periodically fetches the status data (facts) and clock readings of the other members. Every node
 /// runs this loop.
-pub async fn poll_member_facts(engine: Arc<Engine>) {
+pub async fn poll_member_statuses(engine: Arc<Engine>) {
     loop {
         let mut facts = BTreeMap::new();
         for member in engine.cluster.other_members() {
             let node = RaftId(member).node();
             if engine.cluster.is_online(member)
-                && let Ok(found) = request_facts(&engine.cluster, member).await
+                && let Ok(found) = request_member_status(&engine.cluster, member).await
             {
                 if let Some(theirs_us) = found["wall_us"].as_i64() {
                     engine.cluster.clocks.record_reading(node, theirs_us);
@@ -532,7 +534,7 @@ async fn wait_for_next_poll(engine: &Engine) {
 }
 
 /// Requests a member's status data (facts), such as its version, load and disk space.
-pub(crate) async fn request_facts(
+pub(crate) async fn request_member_status(
     cluster: &ClusterHandle,
     member: u64,
 ) -> Result<Value, PeerRpcError> {
@@ -592,24 +594,27 @@ mod tests {
         let state = State { members: members.into_iter().collect(), ..State::default() };
         let own = |node: u64| node << 16 | 1;
         let answering = [own(11), own(12)];
-        assert_eq!(earlier_joined_successor(&state, own(13), &[12], &answering), Some(own(11)));
         assert_eq!(
-            earlier_joined_successor(&state, own(13), &[], &answering),
+            successor_if_membership_denied(&state, own(13), &[12], &answering),
+            Some(own(11))
+        );
+        assert_eq!(
+            successor_if_membership_denied(&state, own(13), &[], &answering),
             None,
             "nobody refuses it"
         );
         assert_eq!(
-            earlier_joined_successor(&state, own(13), &[14], &answering),
+            successor_if_membership_denied(&state, own(13), &[14], &answering),
             None,
             "no voter refuses it"
         );
         assert_eq!(
-            earlier_joined_successor(&state, own(13), &[11, 12], &answering),
+            successor_if_membership_denied(&state, own(13), &[11, 12], &answering),
             None,
             "nobody would do"
         );
         assert_eq!(
-            earlier_joined_successor(&state, own(11), &[12], &[own(13)]),
+            successor_if_membership_denied(&state, own(11), &[12], &[own(13)]),
             None,
             "nobody is older"
         );

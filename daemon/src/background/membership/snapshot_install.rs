@@ -9,7 +9,7 @@
 //! good pieces again.
 
 use crate::cluster::ClusterHandle;
-use crate::cluster::peer_download::{DownloadError, PeerFile};
+use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
 use crate::cluster::peer_rpc::PeerRpcError;
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::exit_fatally;
@@ -38,9 +38,9 @@ const PARTIAL_PREFIX: &str = "fetched-";
 
 /// The snapshot that no member has been able to supply, and the time of the first failure.
 #[derive(Default)]
-struct SnapshotDownloadStall(Option<(LogPosition, Instant)>);
+struct SnapshotDownloadStallTimer(Option<(LogPosition, Instant)>);
 
-impl SnapshotDownloadStall {
+impl SnapshotDownloadStallTimer {
     /// Records that no member supplied a piece. Returns whether the download should be abandoned.
     fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
         let same = self.0.filter(|(other, _)| *other == position);
@@ -83,11 +83,11 @@ pub async fn fetch_snapshots(
     raft: Sender<RaftThreadMessage>,
     stop: CancellationToken,
 ) {
-    let mut stall = SnapshotDownloadStall::default();
+    let mut stall = SnapshotDownloadStallTimer::default();
     let mut partial = None;
     loop {
         let Some(position) = cluster.snapshot_offers.current() else {
-            stall = SnapshotDownloadStall::default();
+            stall = SnapshotDownloadStallTimer::default();
             partial = None;
             tokio::select! {
                 () = cluster.snapshot_offers.changed.notified() => continue,
@@ -122,7 +122,7 @@ pub async fn fetch_snapshots(
                         RETRY_DELAY
                     }
                     _ => {
-                        stall = SnapshotDownloadStall::default();
+                        stall = SnapshotDownloadStallTimer::default();
                         cluster.snapshot_offers.clear(position);
                         let _ = raft.send(RaftThreadMessage::SnapshotMissing(position));
                         continue;
@@ -152,7 +152,7 @@ async fn download_snapshot(
     cluster: &Arc<ClusterHandle>,
     data: &Path,
     position: LogPosition,
-    stall: &mut SnapshotDownloadStall,
+    stall: &mut SnapshotDownloadStallTimer,
     partial: &mut Option<IncomingFile>,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
@@ -165,7 +165,7 @@ async fn download_snapshot(
             IncomingFile::create(path.clone()).map_err(write_failed)?
         }
     };
-    let wanted = PeerFile {
+    let wanted = PeerDownloadRequest {
         member: None,
         path: format!("/snapshot/{}", position.index),
         chunk_bytes: CHUNK_BYTES,
@@ -177,15 +177,15 @@ async fn download_snapshot(
     let is_offered = || cluster.snapshot_offers.current() == Some(position);
     let file = match cluster.download(&wanted, file, is_offered).await {
         Ok(file) => file,
-        Err(DownloadError::Remote { source, partial: file }) => {
+        Err(PeerDownloadError::Remote { source, partial: file }) => {
             if file.bytes() > resumed_at {
-                *stall = SnapshotDownloadStall::default();
+                *stall = SnapshotDownloadStallTimer::default();
             }
             *partial = Some(*file);
             return Err(SnapshotInstallError::Remote(source));
         }
-        Err(DownloadError::Write(error)) => return Err(write_failed(error)),
-        Err(DownloadError::Stopped | DownloadError::Damaged) => {
+        Err(PeerDownloadError::Write(error)) => return Err(write_failed(error)),
+        Err(PeerDownloadError::Stopped | PeerDownloadError::Damaged) => {
             return Err(SnapshotInstallError::Superseded);
         }
     };
@@ -232,7 +232,7 @@ mod tests {
         let timeout = Duration::from_secs(1);
         let at = |seconds| begin + Duration::from_secs(seconds);
         let position = LogPosition { index: 7, term: 1 };
-        let mut stall = SnapshotDownloadStall::default();
+        let mut stall = SnapshotDownloadStallTimer::default();
         assert!(
             !stall.record_failure(position, at(5), timeout)
                 && !stall.record_failure(position, at(25), timeout)

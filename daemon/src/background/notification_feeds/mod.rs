@@ -29,7 +29,7 @@ const PAGE: u64 = 500;
 
 /// The sender task and the history cursor of one notification feed on this master.
 #[derive(Default)]
-struct FeedSender {
+struct NotificationFeedWorker {
     /// Index of the last record sent. It survives a change of the feed's configuration, so that no
     /// message is repeated.
     sent: Arc<AtomicU64>,
@@ -40,7 +40,7 @@ struct FeedSender {
 /// Runs one sender task per feed while this node is the master.
 pub async fn run_feeds(engine: Arc<Engine>) {
     let (mut running, mut cursor_saved_at) =
-        (BTreeMap::<String, FeedSender>::new(), Instant::now());
+        (BTreeMap::<String, NotificationFeedWorker>::new(), Instant::now());
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
         let section = state
@@ -52,7 +52,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
             section.is_some() && state.config.get_by_segments(&[SECTION, name]).is_some()
         });
         for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
-            let FeedSender { sent, task } = running.entry(name.to_string()).or_default();
+            let NotificationFeedWorker { sent, task } =
+                running.entry(name.to_string()).or_default();
             // Restart a sender whose feed has changed or whose task has ended. Senders format user
             // input, so a panic in one must not stop the whole node.
             task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
@@ -95,7 +96,7 @@ async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>
             continue;
         };
         let open_errors = || {
-            ["feed", "feed_stuck"].map(|kind| engine.retry_errors.create_slot(kind, name.clone()))
+            ["feed", "feed_stuck"].map(|kind| engine.retry_errors.register_task(kind, name.clone()))
         };
         let (since, pause, [error, problem]) =
             failing.get_or_insert_with(|| (Instant::now(), RETRY.0, open_errors()));

@@ -7,7 +7,7 @@
 
 use super::replicate::{
     BlobReplicationDeadlines, HOLDERS, delete_blob_if_corrupt, is_job_archived, online_peers,
-    place_replicas, rank_holders, request_replica,
+    place_replicas, rank_replica_candidates, request_replica,
 };
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
@@ -32,10 +32,10 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry schedule of under-replicated blobs, by digest. Normally the holder with the lowest
 /// raft id repairs a blob, but a node that detected a missing copy retries the repair itself.
 #[derive(Debug, Default)]
-struct BlobRepairSchedule(BTreeMap<String, RepairBackoff>);
+struct BlobRepairSchedule(BTreeMap<String, BlobRepairBackoff>);
 
 #[derive(Debug)]
-struct RepairBackoff {
+struct BlobRepairBackoff {
     pause: Duration,
     next: Instant,
 }
@@ -46,7 +46,7 @@ impl BlobRepairSchedule {
     }
 
     fn schedule_repair(&mut self, digest: String, now: Instant) {
-        self.0.entry(digest).or_insert(RepairBackoff { pause: POLL_INTERVAL, next: now });
+        self.0.entry(digest).or_insert(BlobRepairBackoff { pause: POLL_INTERVAL, next: now });
     }
 
     fn has_due_repair(&self, now: Instant) -> bool {
@@ -58,7 +58,7 @@ impl BlobRepairSchedule {
             Some(one) => (one.pause * 2).min(REVIEW_EVERY),
             None => POLL_INTERVAL,
         };
-        self.0.insert(digest.to_owned(), RepairBackoff { pause, next: now + pause });
+        self.0.insert(digest.to_owned(), BlobRepairBackoff { pause, next: now + pause });
     }
 
     /// Makes all retries due. Called when the members have changed, since other members may accept
@@ -145,10 +145,11 @@ fn delete_unreferenced_blobs(engine: &Engine) -> BTreeMap<String, JobsReferencin
     };
     let mut live = BTreeMap::new();
     let here = listed(blobs.list_digests()).map(|digest| (digest, true));
-    for (digest, is_here) in here.chain(listed(blobs.orphaned_refs()).map(|one| (one, false))) {
+    for (digest, is_here) in here.chain(listed(blobs.list_orphaned_refs()).map(|one| (one, false)))
+    {
         let Ok(refs) = blobs.read_refs(&digest).inspect_err(failed) else { continue };
         if is_unreferenced(engine, &refs) {
-            match blobs.remove_if_unchanged(&digest, &refs) {
+            match blobs.remove_if_refs_unchanged(&digest, &refs) {
                 Ok(true) => tracing::info!(digest, ?refs, "an output went with its records"),
                 // Another job has referenced the blob in the meantime.
                 Ok(false) => {}
@@ -167,7 +168,7 @@ async fn create_missing_copies(
     engine: &Engine,
     digest: &str,
     refs: &JobsReferencingBlob,
-    missing: &MissingBlobCopies,
+    missing: &BlobRepairPlan,
     slow_members: &Mutex<BTreeSet<u64>>,
 ) -> bool {
     let slow = || slow_members.lock().unwrap_or_else(PoisonError::into_inner);
@@ -194,7 +195,7 @@ async fn create_missing_copies(
 
 /// The number of copies that this node must create, and the members that could hold them.
 #[derive(Debug, PartialEq, Eq)]
-struct MissingBlobCopies {
+struct BlobRepairPlan {
     wanted: usize,
     candidates: Vec<u64>,
 }
@@ -207,7 +208,7 @@ fn plan_missing_copies(
     digest: &str,
     members: BTreeSet<u64>,
     lists: &BTreeMap<u64, BTreeSet<String>>,
-) -> MissingBlobCopies {
+) -> BlobRepairPlan {
     let has_copy = |member: &u64| lists.get(member).map(|list| list.contains(digest));
     let others = members.iter().copied().filter(|member| *member != own);
     let may_have = others.clone().filter(|member| has_copy(member) != Some(false)).count();
@@ -215,8 +216,8 @@ fn plan_missing_copies(
     let wanted = HOLDERS.min(members.len()).saturating_sub(may_have + 1);
     let without = others.filter(|member| has_copy(member) == Some(false)).collect();
     match first || found {
-        true => MissingBlobCopies { wanted, candidates: rank_holders(digest, without) },
-        false => MissingBlobCopies { wanted: 0, candidates: Vec::new() },
+        true => BlobRepairPlan { wanted, candidates: rank_replica_candidates(digest, without) },
+        false => BlobRepairPlan { wanted: 0, candidates: Vec::new() },
     }
 }
 
@@ -228,7 +229,7 @@ fn is_unreferenced(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
         is_job_archived(&state, job) && matches!(engine.archived_job_record(job), Ok(None))
     };
     // Check the newest job first, because its record is the most likely to still exist.
-    let folded_are_gone = refs.archived_up_to() < state.chain.floor_index.max(1);
+    let folded_are_gone = refs.collapsed_up_to_record() < state.chain.floor_index.max(1);
     !refs.is_empty() && folded_are_gone && refs.job_ids().iter().rev().all(gone)
 }
 
@@ -278,7 +279,7 @@ mod tests {
         assert_eq!(alone.wanted, 2);
         let small =
             plan_missing_copies((1, false), "d", BTreeSet::from([1, 2]), &lists(&[(2, false)]));
-        assert_eq!(small, MissingBlobCopies { wanted: 1, candidates: vec![2] });
+        assert_eq!(small, BlobRepairPlan { wanted: 1, candidates: vec![2] });
         assert_eq!(
             plan_missing_copies((1, false), "d", BTreeSet::from([1]), &lists(&[])).wanted,
             0

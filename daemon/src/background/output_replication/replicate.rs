@@ -6,7 +6,7 @@
 //! and `repair` creates the missing copies later.
 
 use crate::cluster::ClusterHandle;
-use crate::cluster::peer_download::{DownloadError, PeerFile};
+use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub enum BlobFetchError {
     #[error("there is too little room on the disk")]
     DiskFull,
     #[error(transparent)]
-    Download(DownloadError),
+    Download(PeerDownloadError),
     /// The blob cannot be stored.
     #[error("it cannot be stored")]
     Blob(#[source] BlobError),
@@ -64,7 +64,7 @@ pub enum CommandOutputReadError {
 
 /// Sorts members by their preference as holders of this blob (rendezvous hashing). The order
 /// differs per blob, and is the same on every node.
-pub(super) fn rank_holders(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
+pub(super) fn rank_replica_candidates(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
     let rank = |raft_id: &u64| {
         let mut hash = Sha256::new();
         hash.update(digest);
@@ -101,7 +101,7 @@ pub async fn replicate_output(
     if let Err(error) = added.and_then(|all| compact_blob_refs(engine, digest, &all)) {
         tracing::warn!(digest, why = report::chain(&error), "a blob has no job's mark");
     }
-    let others = rank_holders(digest, online_peers(engine));
+    let others = rank_replica_candidates(digest, online_peers(engine));
     let now = Instant::now();
     let timeouts = BlobReplicationDeadlines { slow: now + SLOW_AFTER, until: now + timeout };
     let request = |member| request_replica(engine, member, digest, &refs, timeouts.until);
@@ -163,7 +163,7 @@ pub(super) async fn request_replica(
     until: Instant,
 ) -> bool {
     let limit = until.saturating_duration_since(Instant::now());
-    let result = send_store_request(&engine.cluster, member, digest, refs, limit).await;
+    let result = ask_member_to_store_blob(&engine.cluster, member, digest, refs, limit).await;
     if let Err(error) = &result {
         let node = RaftId(member).node();
         let why = report::chain(error);
@@ -192,7 +192,7 @@ fn compact_blob_refs(
 ///
 /// # Errors
 /// The blob could not be fetched or stored.
-pub async fn fetch_blob(
+pub async fn fetch_and_store_blob(
     engine: &Arc<Engine>,
     from: u64,
     digest: &str,
@@ -229,7 +229,7 @@ async fn download_blob(
 ) -> Result<(), BlobFetchError> {
     let blobs = engine.host.blobs().clone();
     let incoming = blobs.begin_receive().map_err(BlobFetchError::Blob)?;
-    let wanted = PeerFile {
+    let wanted = PeerDownloadRequest {
         member: Some(from),
         path: format!("/blob/{digest}"),
         chunk_bytes: PIECE_BYTES,
@@ -240,7 +240,7 @@ async fn download_blob(
     // The free space is checked before each chunk, because other writers may use it up meanwhile.
     let downloaded = engine.cluster.download(&wanted, incoming, || engine.space.has_enough_space());
     let incoming = downloaded.await.map_err(|error| match error {
-        DownloadError::Stopped => BlobFetchError::DiskFull,
+        PeerDownloadError::Stopped => BlobFetchError::DiskFull,
         other => BlobFetchError::Download(other),
     })?;
     let refs = refs.clone();
@@ -264,8 +264,8 @@ pub async fn read_full_output(
     let Some(digest) = digest.filter(|_| command.truncated) else {
         return Ok(command.output.clone());
     };
-    for member in output_source_members(engine, command) {
-        if let Some(bytes) = fetch_blob_from_member(engine, member, digest).await? {
+    for member in members_to_ask_for_output(engine, command) {
+        if let Some(bytes) = read_verified_blob(engine, member, digest).await? {
             return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
     }
@@ -299,7 +299,7 @@ pub async fn read_output_chunk(
         // first one.
         delete_blob_if_corrupt(engine, digest).await;
     }
-    for member in output_source_members(engine, command) {
+    for member in members_to_ask_for_output(engine, command) {
         if let Some(piece) = read_blob_chunk(engine, member, digest, from).await {
             let is_last = piece.len() < PIECE_BYTES;
             return Ok((piece, is_last));
@@ -310,7 +310,7 @@ pub async fn read_output_chunk(
 
 /// The members to try for a command's output: this node, then the holders listed in the record,
 /// then the others.
-fn output_source_members(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
+fn members_to_ask_for_output(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
     let mut others = engine.cluster.other_members();
     others.sort_by_key(|member| !command.holders.contains(&RaftId(*member).node()));
     std::iter::once(engine.identity.raft_id()).chain(others).collect()
@@ -339,7 +339,7 @@ async fn read_blob_chunk(
 
 /// Reads a complete blob from `member`. Returns `None` if a piece is missing or the digest does not
 /// match.
-async fn fetch_blob_from_member(
+async fn read_verified_blob(
     engine: &Arc<Engine>,
     member: u64,
     digest: &str,
@@ -384,10 +384,10 @@ pub fn is_job_archived(state: &State, job: &str) -> bool {
 
 /// Whether every job id and history record index in `refs` has already been issued according to
 /// `state`.
-pub fn are_all_ref_ids_assigned(state: &State, refs: &JobsReferencingBlob) -> bool {
+pub fn are_referencing_jobs_known(state: &State, refs: &JobsReferencingBlob) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
-    refs.archived_up_to() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
+    refs.collapsed_up_to_record() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
 }
 
 /// Requests a piece of a blob from `member`, starting at byte `at`. The last piece is shorter than
@@ -399,18 +399,20 @@ async fn request_blob_piece(
     at: u64,
 ) -> Result<Bytes, PeerRpcError> {
     let request = peer_rpc::build_get_request(format!("/blob/{digest}/{at}"));
-    cluster.request_peer_limited(member, request, peer_rpc::RESPONSE_TIMEOUT, PIECE_BYTES).await
+    cluster
+        .request_peer_with_size_limit(member, request, peer_rpc::RESPONSE_TIMEOUT, PIECE_BYTES)
+        .await
 }
 
 /// Asks a member to fetch, verify and store one of this node's blobs, with the references `refs`.
-async fn send_store_request(
+async fn ask_member_to_store_blob(
     cluster: &ClusterHandle,
     member: u64,
     digest: &str,
     refs: &JobsReferencingBlob,
     limit: Duration,
 ) -> Result<(), PeerRpcError> {
-    let request = peer_rpc::post_request(format!("/blob/{digest}"), refs.to_text());
+    let request = peer_rpc::build_post_request(format!("/blob/{digest}"), refs.to_text());
     cluster.request_peer(member, request, limit).await.map(drop)
 }
 
@@ -451,11 +453,12 @@ mod tests {
     #[test]
     fn the_ranking_spreads_blobs_and_is_deterministic() {
         let members: Vec<u64> = (1..=7).collect();
-        let firsts: BTreeSet<u64> =
-            (0..100).map(|n| rank_holders(&format!("{n}"), members.clone())[0]).collect();
+        let firsts: BTreeSet<u64> = (0..100)
+            .map(|n| rank_replica_candidates(&format!("{n}"), members.clone())[0])
+            .collect();
         assert_eq!(firsts.len(), 7);
         let reversed = members.iter().rev().copied().collect();
-        assert_eq!(rank_holders("a", members), rank_holders("a", reversed));
+        assert_eq!(rank_replica_candidates("a", members), rank_replica_candidates("a", reversed));
     }
 
     #[test]
@@ -463,7 +466,7 @@ mod tests {
         let state = State { last_job: 9, ..State::default() };
         assert!(is_job_archived(&state, "11.9") && !is_job_archived(&state, "11.10"));
         assert!(is_job_archived(&state, "no job"));
-        let known = |text| are_all_ref_ids_assigned(&state, &JobsReferencingBlob::parse(text));
+        let known = |text| are_referencing_jobs_known(&state, &JobsReferencingBlob::parse(text));
         assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
     }
 }

@@ -7,7 +7,7 @@
 use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
 use super::connection_state::PeerLink;
 use super::io_thread::RuntimeMovableTcpStream;
-use super::wire_format::{self, ConnectionPurpose, PeerConnectionPreamble, PeerPreambleError};
+use super::wire_format::{self, PeerConnectionPreamble, PeerConnectionPurpose, PeerPreambleError};
 use super::{PeersInner, dial, frame_stream, request_transport};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl std::fmt::Debug for PeerConnectionAcceptor {
 struct AcceptedPeer {
     stream: TlsStream<RuntimeMovableTcpStream>,
     link: Arc<PeerLink>,
-    purpose: ConnectionPurpose,
+    purpose: PeerConnectionPurpose,
 }
 
 impl PeerAcceptor for PeerConnectionAcceptor {
@@ -106,7 +106,7 @@ async fn handle_connection(
 }
 
 fn log_refusal(shared: &PeersInner, address: SocketAddr, error: &PeerAcceptError) {
-    shared.note_refusal(address.ip(), &report::chain(error));
+    shared.log_refused_connection(address.ip(), &report::chain(error));
 }
 
 async fn accept_handshake(
@@ -149,7 +149,7 @@ async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
     let AcceptedPeer { mut stream, link, purpose } = entered;
     let slot = link.acquire_connection_slot(purpose);
     match purpose {
-        ConnectionPurpose::Stream => {
+        PeerConnectionPurpose::Stream => {
             if !link.outbox.is_open() {
                 link.redial.notify_one();
             }
@@ -168,7 +168,7 @@ async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
                 tracing::info!(node = link.id.node, why, "a peer's stream ended");
             });
         }
-        ConnectionPurpose::Requests => {
+        PeerConnectionPurpose::Requests => {
             let ended = tokio::select! {
                 () = slot.close.cancelled() => Ok(()),
                 ended = request_transport::serve_peer_requests(&shared, &link, stream) => ended,

@@ -6,9 +6,9 @@
 //! years off must not exclude a node permanently. A verifier serves one handshake and stores its
 //! verdict for the log.
 
-use super::connection_state::is_same_key;
+use super::connection_state::is_same_key_hash;
 use super::tls::PeerTlsMaterial;
-use super::{PeerDirectory, PeersInner};
+use super::{PeerMembershipSource, PeersInner};
 use crate::local::cert_parsing::{CertError, CertSubjectIdentity, CertSummary};
 use crate::local::node_cert_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -62,7 +62,7 @@ pub struct VerifiedPeer {
 /// Verifies the peer's certificate in one handshake.
 pub struct PeerCertVerifier {
     material: Arc<PeerTlsMaterial>,
-    directory: Arc<dyn PeerDirectory>,
+    directory: Arc<dyn PeerMembershipSource>,
     /// The member that was dialled, or `None` for an incoming connection.
     wanted: Option<u64>,
     verdict: OnceLock<Result<VerifiedPeer, Arc<PeerCertRejection>>>,
@@ -136,7 +136,7 @@ impl PeerCertVerifier {
             };
             return Err(PeerCertRejection::NoMember { node: node_id, incarnation, known });
         };
-        if !is_same_key(&member.key_hash, &summary.key_hash) {
+        if !is_same_key_hash(&member.key_hash, &summary.key_hash) {
             return Err(PeerCertRejection::WrongKey { node: node_id });
         }
         if let Some(wanted) = self.wanted.filter(|wanted| *wanted != member.raft_id) {

@@ -7,8 +7,8 @@
 use super::dns_resolver::PeerDnsResolver;
 use super::outbox::PeerFrameOutbox;
 use super::request_transport::PeerRequestConnection;
-use super::wire_format::ConnectionPurpose;
-use super::{PeerAddress, PeerId};
+use super::wire_format::PeerConnectionPurpose;
+use super::{PeerAddressAndKey, PeerId};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -57,21 +57,21 @@ pub struct PeerLink {
 /// connection.
 #[derive(Clone, Debug)]
 pub struct IncomingPeerConnectionSlot {
-    purpose: ConnectionPurpose,
+    purpose: PeerConnectionPurpose,
     /// Cancelled when a newer connection from the same member replaces this one, or when the member
     /// is removed.
     pub close: CancellationToken,
 }
 
 /// Whether two hashes name the same key, ignoring their prefixes.
-pub fn is_same_key(one: &str, other: &str) -> bool {
+pub fn is_same_key_hash(one: &str, other: &str) -> bool {
     let bare = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_ascii_lowercase();
     bare(one) == bare(other)
 }
 
 impl PeerLink {
     /// Creates a link that is not connected yet.
-    pub fn new(member: &PeerAddress, stop: &CancellationToken) -> PeerLink {
+    pub fn new(member: &PeerAddressAndKey, stop: &CancellationToken) -> PeerLink {
         PeerLink {
             id: PeerId::from_raft_id(member.raft_id),
             outbox: PeerFrameOutbox::default(),
@@ -94,8 +94,8 @@ impl PeerLink {
     }
 
     /// Whether this link has the raft id and key hash of `member`.
-    pub fn matches_member(&self, member: &PeerAddress) -> bool {
-        self.id.raft_id == member.raft_id && is_same_key(&self.key_hash, &member.key_hash)
+    pub fn matches_member(&self, member: &PeerAddressAndKey) -> bool {
+        self.id.raft_id == member.raft_id && is_same_key_hash(&self.key_hash, &member.key_hash)
     }
 
     /// Updates the peer's address from the directory. Open connections are not affected.
@@ -184,13 +184,13 @@ impl PeerLink {
     /// noticed.
     pub fn acquire_connection_slot(
         &self,
-        purpose: ConnectionPurpose,
+        purpose: PeerConnectionPurpose,
     ) -> IncomingPeerConnectionSlot {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| !slot.close.is_cancelled());
         let capacity = match purpose {
-            ConnectionPurpose::Stream => 1,
-            ConnectionPurpose::Requests => REQUESTS_MAX,
+            PeerConnectionPurpose::Stream => 1,
+            PeerConnectionPurpose::Requests => REQUESTS_MAX,
         };
         let same: Vec<usize> = (0..slots.len())
             .filter(|at| slots.get(*at).is_some_and(|slot| slot.purpose == purpose))
@@ -217,15 +217,20 @@ mod tests {
     use super::*;
 
     fn link() -> PeerLink {
-        let member = PeerAddress {
+        let member = PeerAddressAndKey {
             raft_id: 12 << 16 | 3,
             key_hash: "sha256:AB".to_owned(),
             address: "a:1".to_owned(),
         };
         let link = PeerLink::new(&member, &CancellationToken::new());
-        assert!(link.matches_member(&PeerAddress { key_hash: "ab".to_owned(), ..member.clone() }));
-        assert!(!link.matches_member(&PeerAddress { key_hash: "ac".to_owned(), ..member.clone() }));
-        assert!(!link.matches_member(&PeerAddress { raft_id: 12 << 16 | 4, ..member }));
+        assert!(
+            link.matches_member(&PeerAddressAndKey { key_hash: "ab".to_owned(), ..member.clone() })
+        );
+        assert!(
+            !link
+                .matches_member(&PeerAddressAndKey { key_hash: "ac".to_owned(), ..member.clone() })
+        );
+        assert!(!link.matches_member(&PeerAddressAndKey { raft_id: 12 << 16 | 4, ..member }));
         link
     }
 
@@ -245,10 +250,10 @@ mod tests {
     fn new_connections_evict_the_oldest() {
         let link = link();
         let [old, new] =
-            [ConnectionPurpose::Stream; 2].map(|purpose| link.acquire_connection_slot(purpose));
+            [PeerConnectionPurpose::Stream; 2].map(|purpose| link.acquire_connection_slot(purpose));
         assert!(old.close.is_cancelled() && !new.close.is_cancelled());
-        let four =
-            [ConnectionPurpose::Requests; 4].map(|purpose| link.acquire_connection_slot(purpose));
+        let four = [PeerConnectionPurpose::Requests; 4]
+            .map(|purpose| link.acquire_connection_slot(purpose));
         let closed: Vec<bool> = four.iter().map(|slot| slot.close.is_cancelled()).collect();
         assert_eq!(closed, [true, false, false, false]);
         assert_eq!((new.close.is_cancelled(), link.open_connection_count()), (false, 4));

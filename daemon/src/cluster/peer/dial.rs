@@ -7,7 +7,7 @@
 use super::PeersInner;
 use super::cert_verifier::PeerCertVerifier;
 use super::connection_state::PeerLink;
-use super::wire_format::{self, ConnectionPurpose, PeerConnectionPreamble, PeerPreambleError};
+use super::wire_format::{self, PeerConnectionPreamble, PeerConnectionPurpose, PeerPreambleError};
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -76,7 +76,7 @@ impl DialError {
 pub async fn connect(
     shared: &PeersInner,
     link: &PeerLink,
-    purpose: ConnectionPurpose,
+    purpose: PeerConnectionPurpose,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let mut first = None;
     let mut denied = false;
@@ -103,7 +103,7 @@ pub async fn connect(
 async fn connect_to_address(
     shared: &PeersInner,
     link: &PeerLink,
-    purpose: ConnectionPurpose,
+    purpose: PeerConnectionPurpose,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let owned = || address.to_owned();
@@ -152,7 +152,7 @@ async fn tls_handshake(
 async fn exchange_greetings(
     link: &PeerLink,
     stream: &mut TlsStream<TcpStream>,
-    purpose: ConnectionPurpose,
+    purpose: PeerConnectionPurpose,
     address: &str,
 ) -> Result<(), DialError> {
     let refused = |source| DialError::Refused { address: address.to_owned(), source };

@@ -11,7 +11,7 @@ use super::connection_state::PeerLink;
 use super::dial::{self, DialError};
 use super::outbox::OutgoingPeerFrame;
 use super::wire_format::{
-    ConnectionPurpose, FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, SILENT_MAX,
+    FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, PeerConnectionPurpose, SILENT_MAX,
     WRITE_TIMEOUT, decode_header, encode_header,
 };
 use bytes::{Buf, BytesMut};
@@ -39,7 +39,7 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Maintains the outgoing stream to a member until the link is cancelled.
-pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<PeerLink>) {
+pub async fn maintain_outgoing_stream(shared: Arc<PeersInner>, link: Arc<PeerLink>) {
     tokio::select! {
         () = link.gone.cancelled() => {}
         () = reconnect_loop(&shared, &link) => {}
@@ -51,7 +51,7 @@ async fn reconnect_loop(shared: &PeersInner, link: &PeerLink) {
     let mut pause = PAUSE_MIN;
     let mut logged: Option<Instant> = None;
     loop {
-        match dial::connect(shared, link, ConnectionPurpose::Stream).await {
+        match dial::connect(shared, link, PeerConnectionPurpose::Stream).await {
             Ok(stream) => {
                 logged = None;
                 let begin = Instant::now();
@@ -126,7 +126,7 @@ where
         tokio::select! {
             biased;
             _ = ticks.tick() => {
-                count_idle_tick_or_time_out(&mut silent)?;
+                check_idle_timeout(&mut silent)?;
                 if !std::mem::take(&mut sent_frames) {
                     send_keepalive(&mut stream).await?;
                 }
@@ -206,7 +206,7 @@ where
     loop {
         let step = tokio::select! {
             biased;
-            _ = ticks.tick() => match count_idle_tick_or_time_out(&mut silent) {
+            _ = ticks.tick() => match check_idle_timeout(&mut silent) {
                 Ok(()) => send_keepalive(&mut stream).await,
                 dead => dead,
             },
@@ -263,7 +263,7 @@ fn keepalive_timer() -> Interval {
     ticks
 }
 
-fn count_idle_tick_or_time_out(silent: &mut u32) -> io::Result<()> {
+fn check_idle_timeout(silent: &mut u32) -> io::Result<()> {
     *silent += 1;
     if *silent > SILENT_MAX {
         return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came from it"));

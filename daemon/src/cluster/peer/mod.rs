@@ -9,7 +9,7 @@
 //! holds the state of one peer, and `log_throttle` keeps repeated refusals from flooding the log.
 //! Streams run on a dedicated thread (`io_thread`), and everything else on the daemon's runtime.
 //!
-//! This module learns the membership only from its `PeerDirectory`, and treats payloads as opaque
+//! This module learns the membership only from its `PeerMembershipSource`, and treats payloads as opaque
 //! bytes. It reads neither State nor files, and never panics on a peer's input. The daemon starts
 //! it once.
 
@@ -31,7 +31,7 @@ pub(crate) mod tests;
 
 pub use accept::PeerConnectionAcceptor;
 pub use dial::DialError;
-pub use request_transport::PeerError;
+pub use request_transport::PeerTransportError;
 pub use tls::{PeerTls, PeerTlsError};
 pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
 
@@ -62,7 +62,7 @@ const DATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// The identity and address needed to dial and authenticate another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAddress {
+pub struct PeerAddressAndKey {
     /// Node id × 2^16 + incarnation.
     pub raft_id: u64,
     /// The SHA-256 of the peer's public key in hex, with an optional `sha256:` prefix.
@@ -88,11 +88,11 @@ impl PeerId {
 
 /// Provides the current members, as this node knows them. Handshakes and [`Peers::refresh`] call
 /// these methods, so they must not block. A peer that is not listed is refused.
-pub trait PeerDirectory: Send + Sync + 'static {
+pub trait PeerMembershipSource: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
     /// All members but this node.
-    fn other_members(&self) -> Vec<PeerAddress>;
+    fn other_members(&self) -> Vec<PeerAddressAndKey>;
 }
 
 /// The daemon's handler for peers' frames and requests.
@@ -136,7 +136,7 @@ pub struct PeerChannelCounters {
 
 struct PeersInner {
     tls: Arc<PeerTls>,
-    directory: Arc<dyn PeerDirectory>,
+    directory: Arc<dyn PeerMembershipSource>,
     service: Arc<dyn PeerMessageHandler>,
     stop: CancellationToken,
     /// The daemon's runtime, for handshakes and requests.
@@ -166,7 +166,7 @@ impl Peers {
     /// Incoming connections arrive through [`Peers::acceptor`].
     pub fn start(
         tls: Arc<PeerTls>,
-        directory: Arc<dyn PeerDirectory>,
+        directory: Arc<dyn PeerMembershipSource>,
         service: Arc<dyn PeerMessageHandler>,
         stop: CancellationToken,
     ) -> Arc<Peers> {
@@ -248,14 +248,14 @@ impl Peers {
     /// one. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`PeerError`]. [`PeerError::is_unsent`] is true if the member cannot have received the
+    /// [`PeerTransportError`]. [`PeerTransportError::is_unsent`] is true if the member cannot have received the
     /// request.
     pub async fn request(
         &self,
         to: u64,
         request: http::Request<Full<Bytes>>,
-    ) -> Result<http::Response<Incoming>, PeerError> {
-        let link = self.0.links.load().get(&to).cloned().ok_or(PeerError::NoMember(to))?;
+    ) -> Result<http::Response<Incoming>, PeerTransportError> {
+        let link = self.0.links.load().get(&to).cloned().ok_or(PeerTransportError::NoMember(to))?;
         request_transport::send(&self.0, &link, request).await
     }
 
@@ -345,7 +345,7 @@ impl PeersInner {
             }
         }
         for link in new {
-            let task = frame_stream::maintain_stream(Arc::clone(self), link);
+            let task = frame_stream::maintain_outgoing_stream(Arc::clone(self), link);
             self.streams.spawn(crate::state::task_supervisor::stop_on_panic("peer-stream", task));
         }
     }
@@ -376,7 +376,7 @@ impl PeersInner {
     }
 
     /// Counts a refused connection and logs it, unless its source was logged a moment ago.
-    fn note_refusal(&self, source: IpAddr, reason: &str) {
+    fn log_refused_connection(&self, source: IpAddr, reason: &str) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
         if self.refusals.allow(source.to_canonical()) {
             let reason = tiebeam_proto::report::one_line(reason);

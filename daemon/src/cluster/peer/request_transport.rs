@@ -7,7 +7,7 @@
 
 use super::connection_state::PeerLink;
 use super::dial::{self, DialError};
-use super::wire_format::ConnectionPurpose;
+use super::wire_format::PeerConnectionPurpose;
 use super::{PeerId, PeerMessageHandler, PeersInner};
 use bytes::Bytes;
 use http::Uri;
@@ -40,7 +40,7 @@ const FRAME_BYTES: u32 = 64 << 10;
 const HOST: Authority = Authority::from_static("peer.tiebeam.invalid");
 
 #[derive(Debug, thiserror::Error)]
-pub enum PeerError {
+pub enum PeerTransportError {
     /// There is no such member.
     #[error("{} is no member", PeerId::from_raft_id(*.0).node)]
     NoMember(u64),
@@ -75,10 +75,10 @@ pub enum PeerError {
     },
 }
 
-impl PeerError {
+impl PeerTransportError {
     /// Whether the member certainly did not see the request.
     pub fn is_unsent(&self) -> bool {
-        !matches!(self, PeerError::Lost { .. })
+        !matches!(self, PeerTransportError::Lost { .. })
     }
 }
 
@@ -95,7 +95,7 @@ pub async fn send(
     shared: &Arc<PeersInner>,
     link: &Arc<PeerLink>,
     mut request: http::Request<Full<Bytes>>,
-) -> Result<http::Response<Incoming>, PeerError> {
+) -> Result<http::Response<Incoming>, PeerTransportError> {
     let node = link.id.node;
     add_scheme_and_host(request.uri_mut());
     let mut can_retry = true;
@@ -116,8 +116,8 @@ pub async fn send(
                 request = returned;
                 discard_connection(link, &sender).await;
             }
-            Some(_) => return Err(PeerError::Unsent { node, source }),
-            None => return Err(PeerError::Lost { node, source }),
+            Some(_) => return Err(PeerTransportError::Unsent { node, source }),
+            None => return Err(PeerTransportError::Lost { node, source }),
         }
     }
 }
@@ -145,7 +145,7 @@ async fn discard_connection(link: &PeerLink, used: &SendRequest<Full<Bytes>>) {
 async fn get_or_connect(
     shared: &Arc<PeersInner>,
     link: &Arc<PeerLink>,
-) -> Result<SendRequest<Full<Bytes>>, PeerError> {
+) -> Result<SendRequest<Full<Bytes>>, PeerTransportError> {
     let node = link.id.node;
     let requested_at = Instant::now();
     let mut client = link.client.lock().await;
@@ -153,15 +153,15 @@ async fn get_or_connect(
         return Ok(sender.clone());
     }
     if let Some((_, source)) = client.failed.as_ref().filter(|(at, _)| *at >= requested_at) {
-        return Err(PeerError::Dial { node, source: Arc::clone(source) });
+        return Err(PeerTransportError::Dial { node, source: Arc::clone(source) });
     }
     client.sender = None;
-    let stream = match dial::connect(shared, link, ConnectionPurpose::Requests).await {
+    let stream = match dial::connect(shared, link, PeerConnectionPurpose::Requests).await {
         Ok(stream) => stream,
         Err(error) => {
             let source = Arc::new(error);
             client.failed = Some((Instant::now(), Arc::clone(&source)));
-            return Err(PeerError::Dial { node, source });
+            return Err(PeerTransportError::Dial { node, source });
         }
     };
     let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
@@ -174,7 +174,7 @@ async fn get_or_connect(
         .max_frame_size(FRAME_BYTES)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|source| PeerError::Handshake { node, source })?;
+        .map_err(|source| PeerTransportError::Handshake { node, source })?;
     let gone = link.gone.clone();
     shared.runtime.spawn(async move {
         tokio::select! {

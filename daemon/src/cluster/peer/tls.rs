@@ -85,7 +85,8 @@ impl PeerTlsMaterial {
     ) -> Result<PeerTlsMaterial, PeerTlsError> {
         let chain = cert_parsing::chain_from_pem(certificate, "cert");
         let chain = chain.map_err(PeerTlsError::Certificate)?;
-        let key = cert_parsing::certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
+        let key =
+            cert_parsing::build_certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
         let mut roots = RootCertStore::empty();
         let authority = cert_parsing::chain_from_pem(authority, "ca");
         for certificate in authority.map_err(PeerTlsError::Authority)? {

@@ -28,25 +28,25 @@ pub const SILENT_MAX: u32 = 5;
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionPurpose {
+pub enum PeerConnectionPurpose {
     /// Frames from the dialer to the acceptor.
     Stream,
     /// HTTP/2 requests, with the dialer as the client.
     Requests,
 }
 
-impl ConnectionPurpose {
+impl PeerConnectionPurpose {
     fn greeting_byte(self) -> u8 {
         match self {
-            ConnectionPurpose::Stream => b'R',
-            ConnectionPurpose::Requests => b'H',
+            PeerConnectionPurpose::Stream => b'R',
+            PeerConnectionPurpose::Requests => b'H',
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerConnectionPreamble {
-    pub purpose: ConnectionPurpose,
+    pub purpose: PeerConnectionPurpose,
     /// The sender's format number.
     pub format: u16,
 }
@@ -85,8 +85,8 @@ impl PeerConnectionPreamble {
             return Err(PeerPreambleError::Version(version));
         }
         let purpose = match letter {
-            b'R' => ConnectionPurpose::Stream,
-            b'H' => ConnectionPurpose::Requests,
+            b'R' => PeerConnectionPurpose::Stream,
+            b'H' => PeerConnectionPurpose::Requests,
             other => return Err(PeerPreambleError::Purpose(other)),
         };
         Ok(PeerConnectionPreamble { purpose, format: u16::from_be_bytes([high, low]) })
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn greetings_and_headers_round_trip() {
-        for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::Requests] {
+        for purpose in [PeerConnectionPurpose::Stream, PeerConnectionPurpose::Requests] {
             let greeting = PeerConnectionPreamble { purpose, format: 0x1234 };
             assert_eq!(PeerConnectionPreamble::from_bytes(greeting.to_bytes()), Ok(greeting));
         }

@@ -66,7 +66,7 @@ impl ClusterKeys {
         Some(ClusterKeys(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
     }
 
-    fn generate_numbered(number: u32) -> Result<ClusterKeys, NodeKeyError> {
+    fn generate_with_key_number(number: u32) -> Result<ClusterKeys, NodeKeyError> {
         let key = ClusterKey::new(Secret::new(random_bytes::<KEY_BYTES>()?))?;
         ClusterKeys::from_keys(BTreeMap::from([(number, Arc::new(key))])).ok_or(TOO_MANY)
     }
@@ -76,7 +76,7 @@ impl ClusterKeys {
     /// # Errors
     /// The system gives no random bytes.
     pub fn generate() -> Result<ClusterKeys, NodeKeyError> {
-        ClusterKeys::generate_numbered(1)
+        ClusterKeys::generate_with_key_number(1)
     }
 
     /// Returns these keys plus a new key, which encrypts all new values. Rotation is needed because
@@ -84,16 +84,16 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
-    pub fn rotated(&self) -> Result<ClusterKeys, NodeKeyError> {
+    pub fn with_new_key(&self) -> Result<ClusterKeys, NodeKeyError> {
         self.merged_with(&self.generate_next(0)?)
     }
 
     /// Generates a set with a single new key, numbered above both `least` and all existing keys.
     ///
     /// # Errors
-    /// As [`ClusterKeys::rotated`].
+    /// As [`ClusterKeys::with_new_key`].
     pub fn generate_next(&self, least: u32) -> Result<ClusterKeys, NodeKeyError> {
-        ClusterKeys::generate_numbered(
+        ClusterKeys::generate_with_key_number(
             self.newest_key_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
         )
     }
@@ -292,13 +292,13 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn fresh_nonce(&self) -> Result<String, NodeKeyError> {
+    pub fn generate_nonce(&self) -> Result<String, NodeKeyError> {
         Ok(format!("{}.{}", self.newest_key_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
     /// Derives a one-time secret (join token, first password), which is never stored.
     ///
-    /// The nonce comes from [`ClusterKeys::fresh_nonce`] and names the key, so that a rotation
+    /// The nonce comes from [`ClusterKeys::generate_nonce`] and names the key, so that a rotation
     /// does not change a secret that was already handed out.
     ///
     /// # Errors
@@ -425,7 +425,7 @@ mod tests {
         let keys = fixed_keys();
         let digest = keys.keyed_digest(b"hunter2");
         assert_eq!(digest.len(), 2 * DIGEST_BYTES);
-        let rotated = keys.rotated().unwrap_or_else(|e| panic!("{e}"));
+        let rotated = keys.with_new_key().unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(rotated.keyed_digest(b"hunter2"), digest);
         assert_ne!(keys.keyed_digest(b"hunter3"), digest);
         let others = ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}"));
@@ -484,8 +484,8 @@ mod tests {
     fn after_a_rotation_old_values_open_and_new_ones_use_the_new_key() {
         let old = fixed_keys();
         let sealed = old.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
-        let nonce = old.fresh_nonce().unwrap_or_else(|e| panic!("{e}"));
-        let new = old.rotated().unwrap_or_else(|e| panic!("{e}"));
+        let nonce = old.generate_nonce().unwrap_or_else(|e| panic!("{e}"));
+        let new = old.with_new_key().unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(new.newest_key_number(), 3);
         assert!(new.open(&sealed).is_ok());
         let newer = new.seal(b"x").unwrap_or_else(|e| panic!("{e}"));

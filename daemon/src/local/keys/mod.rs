@@ -172,7 +172,7 @@ impl NodeKeys {
     /// # Errors
     /// The key cannot be generated or written.
     pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), NodeKeyError> {
-        let rotated = self.cluster.rotated()?;
+        let rotated = self.cluster.with_new_key()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         let text = rotated.to_text();
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
@@ -290,7 +290,7 @@ impl NodeKeys {
         }) else {
             return Ok(false);
         };
-        self.write_and_activate(data, &self.cluster.merged_with(&next)?)?;
+        self.persist_and_use_cluster_keys(data, &self.cluster.merged_with(&next)?)?;
         self.next.store(None);
         // A failed removal is harmless. The file only duplicates `cluster.key`, and the next
         // rotation overwrites it.
@@ -308,10 +308,14 @@ impl NodeKeys {
         earlier: &ClusterKeys,
     ) -> Result<(), NodeKeyError> {
         let _guard = self.lock_files();
-        self.write_and_activate(data, &earlier.merged_with(&self.cluster)?)
+        self.persist_and_use_cluster_keys(data, &earlier.merged_with(&self.cluster)?)
     }
 
-    fn write_and_activate(&self, data: &Path, all: &ClusterKeys) -> Result<(), NodeKeyError> {
+    fn persist_and_use_cluster_keys(
+        &self,
+        data: &Path,
+        all: &ClusterKeys,
+    ) -> Result<(), NodeKeyError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, all.to_text().expose().as_bytes(), 0o600)
             .map_err(NodeKeyError::Write)?;
@@ -461,7 +465,7 @@ mod tests {
     fn missed_earlier_key_is_stored_beside_the_newest() {
         let data = ScratchFolder::new();
         let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
-        let others = keys.cluster.rotated().unwrap_or_else(|e| panic!("{e}"));
+        let others = keys.cluster.with_new_key().unwrap_or_else(|e| panic!("{e}"));
         let sealed = others.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
         let next = others.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(3).expect("its number is 3");

@@ -18,7 +18,7 @@ pub use load::SettingsError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 /// The file's name below the data folder.
 pub const FILE: &str = "tiebeamd.yaml";
@@ -38,9 +38,9 @@ pub struct Settings {
     /// The web console.
     pub console: WebConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
-    pub images: ImageSettings,
+    pub images: FirmwareImageSettings,
     /// The copies of the buckets' files, and the port for BucketFS clients.
-    pub files: FileSettings,
+    pub files: BucketAndTemplateFileSettings,
     /// The disks, user and programs of database instances.
     pub databases: DatabaseNodeSettings,
     /// The policy for the programs that jobs may run on this node.
@@ -226,7 +226,7 @@ pub struct RaftSettings {
 /// The settings file's section `images`: loading firmware images and serving them to BMCs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ImageSettings {
+pub struct FirmwareImageSettings {
     /// The address at which BMCs fetch images.
     pub listen: Option<SocketAddr>,
     /// The address that is given to BMCs, if it differs from `listen`.
@@ -238,7 +238,7 @@ pub struct ImageSettings {
 /// The settings file's section `files`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct FileSettings {
+pub struct BucketAndTemplateFileSettings {
     /// The directory in which programs on this machine find the buckets.
     pub folder: Option<std::path::PathBuf>,
     /// The TLS port for BucketFS clients.
@@ -272,8 +272,8 @@ impl Default for Settings {
             rpc: RpcSettings::default(),
             metrics: MetricsSettings::default(),
             console: WebConsoleSettings::default(),
-            images: ImageSettings::default(),
-            files: FileSettings::default(),
+            images: FirmwareImageSettings::default(),
+            files: BucketAndTemplateFileSettings::default(),
             databases: DatabaseNodeSettings::default(),
             exec: ExecSettings::default(),
             log: LoggingSettings::default(),

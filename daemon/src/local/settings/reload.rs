@@ -7,7 +7,7 @@ use super::{Settings, key_table::KEYS};
 
 /// The outcome of reading the settings again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReloadOutcome {
+pub struct SettingsReloadOutcome {
     /// The effective settings: the new values of reloadable keys, and the old values of all others.
     pub settings: Settings,
     /// Changed keys that take effect at once.
@@ -17,7 +17,7 @@ pub struct ReloadOutcome {
 }
 
 /// Compares the settings in force with those that were just read.
-pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> ReloadOutcome {
+pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> SettingsReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
     // Serializing `Settings` to JSON cannot fail.
@@ -38,7 +38,7 @@ pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> ReloadOutcome 
         }
     }
     let settings = serde_json::from_value(json).unwrap_or_else(|_| old.clone());
-    ReloadOutcome { settings, applied, restart }
+    SettingsReloadOutcome { settings, applied, restart }
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub mod key_encryption;
 mod tests;
 
 use crate::local::ca::{self, CaError};
-use crate::local::hardening::{self, HardeningError};
+use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::secret_wrapper::Secret;
@@ -59,7 +59,7 @@ pub struct BackupOptions {
 pub enum BackupError {
     /// The data directory failed its ownership, mode or lock check.
     #[error("the directory cannot be used")]
-    Folder(#[source] HardeningError),
+    Folder(#[source] ProcessOrDataDirError),
     /// The directory has no valid node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
@@ -111,7 +111,7 @@ pub struct BackupReport {
 }
 
 /// State at one index, with the matching history files.
-struct BackupContent {
+struct BackupStateAndHistory {
     replayed: ReplayedState,
     pieces: Vec<HistoryBackupFile>,
     left_out: u64,
@@ -128,7 +128,7 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
         options.passphrase_file.as_deref().map(key_encryption::read_passphrase).transpose();
     let passphrase = passphrase.map_err(BackupError::Seal)?;
     let mut writer = BackupWriter::create(&options.to, wall_now()).map_err(BackupError::File)?;
-    let BackupContent { replayed, pieces, left_out } =
+    let BackupStateAndHistory { replayed, pieces, left_out } =
         read_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
     let add = |result: Result<(), BackupFileError>| result.map_err(BackupError::File);
@@ -151,7 +151,8 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(BackupError::Certificate)?;
     add(writer.add_bytes(archive_format::CA, ca.as_bytes()))?;
     if let Some(passphrase) = &passphrase {
-        add(writer.add_bytes(archive_format::KEYS, &seal_keys(data, passphrase, state)?))?;
+        add(writer
+            .add_bytes(archive_format::KEYS, &load_and_encrypt_keys(data, passphrase, state)?))?;
     }
     let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
@@ -160,7 +161,7 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
 
 /// Encrypts the keys with the passphrase. The keys are read after State, so they include every key
 /// that encrypted a secret in State, even a key that this node has not activated yet.
-fn seal_keys(
+fn load_and_encrypt_keys(
     data: &Path,
     passphrase: &Secret<String>,
     state: &State,
@@ -196,7 +197,7 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
 
 /// Rereads the data directory until the replayed State includes every entry that was in the log at
 /// the first read. Accepts an older State once the attempts run out, or if no daemon is running.
-fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
+fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupStateAndHistory, BackupError> {
     let mut wanted = None;
     for nth in 1.. {
         let attempt = read_backup_content(data, own);
@@ -221,18 +222,18 @@ fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupContent, Bac
 fn is_daemon_running(data: &Path) -> Result<bool, BackupError> {
     match hardening::lock_data_dir(data) {
         Ok(_) => Ok(false),
-        Err(HardeningError::InUse { .. }) => Ok(true),
+        Err(ProcessOrDataDirError::InUse { .. }) => Ok(true),
         Err(error) => Err(BackupError::Folder(error)),
     }
 }
 
-fn read_backup_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupError> {
+fn read_backup_content(data: &Path, own: u64) -> Result<(BackupStateAndHistory, u64), BackupError> {
     let offline = OfflineRaftStorage::read(data).map_err(BackupError::Replay)?;
     let replayed = offline.replay_committed(own).map_err(BackupError::Replay)?;
     let pieces = verified_history_files(data, &replayed)?;
     let last = offline.last_index();
     let left_out = last.saturating_sub(replayed.state.applied);
-    Ok((BackupContent { replayed, pieces, left_out }, last))
+    Ok((BackupStateAndHistory { replayed, pieces, left_out }, last))
 }
 
 /// The history's files up to the snapshot. They are verified first, because a backup of a damaged

@@ -15,7 +15,7 @@ use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
 
 /// Creates a node with three records in a history segment and two later ones only in the raft log.
 async fn node_with_history() -> ScratchFolder {
@@ -63,7 +63,7 @@ fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
     assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
     assert_eq!((state.cluster.id.as_str(), state.members.len()), (old.cluster.id.as_str(), 1));
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
-    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
+    let history = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
     for nth in 1..=5_u64 {
         let record = history.history.job_record(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
@@ -259,7 +259,7 @@ async fn a_backup_includes_a_pending_cluster_key() {
     let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let state = State { shared_key, ..State::default() };
     let words = Secret::new("correct horse battery".to_owned());
-    let part = super::seal_keys(data, &words, &state).unwrap();
+    let part = super::load_and_encrypt_keys(data, &words, &state).unwrap();
     let opened = key_encryption::decrypt_keys(&part, &words).unwrap();
     assert_eq!(opened.cluster.open(&secret).unwrap().expose(), b"secret");
 }

@@ -2,7 +2,7 @@
 
 use crate::local::secret_wrapper::Secret;
 use crate::program::join::pinned_https::{
-    self, CaPinnedPostRequest, JoinDialError, JoinHttpResponse,
+    self, PinnedHttpsError, PinnedHttpsRequest, PinnedHttpsResponse,
 };
 use crate::service::joining::token::CaPin;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -28,7 +28,7 @@ pub enum DevAdminCallError {
     Authority(PathBuf),
     /// No node answered.
     #[error("no node answers")]
-    Dial(#[source] JoinDialError),
+    Dial(#[source] PinnedHttpsError),
     /// No node is the master.
     #[error("there is no master")]
     NoMaster,
@@ -113,12 +113,12 @@ impl DevClusterAdminClient {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<JoinHttpResponse, DevAdminCallError> {
+    ) -> Result<PinnedHttpsResponse, DevAdminCallError> {
         let until = Instant::now() + MASTER_WAIT;
         let mut last = None;
         while Instant::now() < until {
             for address in &self.addresses {
-                let post = CaPinnedPostRequest {
+                let post = PinnedHttpsRequest {
                     address,
                     pin: &self.pin,
                     method: method.clone(),

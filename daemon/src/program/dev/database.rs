@@ -1,14 +1,16 @@
 //! The databases of `tiebeamd dev`: a disk for each node, `--database`, and the final stop.
 
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
-use super::settings_sections::{allow_traversal, append_section, has_section};
+use super::settings_sections::{allow_directory_traversal, append_section, has_section};
 use super::{DevClusterError, io_error};
 use crate::engine::postgres_process;
 use crate::local::settings::Settings;
 use serde_json::json;
 use std::fs;
 use std::path::Path;
-use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{
+    DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation,
+};
 
 /// The variable that `--exec` gets: the connection URI with the password.
 pub const URI_VARIABLE: &str = "TIEBEAM_DATABASE";
@@ -17,17 +19,17 @@ const VOLUME: &str = "DataVolume1";
 const INSTANCES_MAX: usize = 5;
 
 /// The node's settings as its daemon reads them, with the variables of this process.
-fn database_settings(data: &Path) -> Option<Settings> {
+fn load_node_settings(data: &Path) -> Option<Settings> {
     Settings::load(data, std::env::vars_os(), &[]).ok()
 }
 
 pub fn is_postgres_installed(data: &Path) -> bool {
-    let settings = database_settings(data).map(|settings| settings.databases).unwrap_or_default();
+    let settings = load_node_settings(data).map(|settings| settings.databases).unwrap_or_default();
     !tiebeamd_postgres::programs::installed_versions(&settings).is_empty()
 }
 
 /// Gives a node the disk `disk1`, unless its settings file has a section `databases`.
-pub fn add_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
+pub fn configure_node_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
     if has_section(data, "databases") {
         return Ok(());
     }
@@ -38,7 +40,7 @@ pub fn add_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterEr
     if nix::unistd::Uid::effective().is_root() {
         // PostgreSQL does not run as root, so its user must be able to pass these directories.
         for directory in [cluster, &disks, &disk] {
-            allow_traversal(directory)?;
+            allow_directory_traversal(directory)?;
         }
         let default = DatabaseNodeSettings::default().user;
         if !matches!(nix::unistd::User::from_name(&default), Ok(Some(_))) {
@@ -85,7 +87,7 @@ pub async fn ensure_database(
 pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let name_of = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
-    let (Some(mut settings), Ok(program)) = (database_settings(data), std::env::current_exe())
+    let (Some(mut settings), Ok(program)) = (load_node_settings(data), std::env::current_exe())
     else {
         return;
     };
@@ -98,8 +100,11 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
                 VolumeNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
             let timeout_s = request.operation.timeout_s();
             let listen = settings.listen.ip();
-            let input = postgres_process::request_input(&settings.databases, listen, request, None);
-            if let Err(error) = postgres_process::run_request(&program, &input, timeout_s).await {
+            let input =
+                postgres_process::encode_volume_request(&settings.databases, listen, request, None);
+            if let Err(error) =
+                postgres_process::run_volume_request(&program, &input, timeout_s).await
+            {
                 eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());
             }
         }

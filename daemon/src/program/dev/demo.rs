@@ -4,7 +4,7 @@
 use super::DevClusterError;
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::node_process::DevClusterStopSignals;
-use super::settings_sections::{append_section, has_section, managed_files_folder};
+use super::settings_sections::{append_section, has_section, template_output_folder};
 use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachinesInfo};
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -83,10 +83,13 @@ impl DevDemoEnvironment {
 
     /// Runs the jobs that create the demo's config values and devices. Marker files keep a restart
     /// from creating them again.
-    pub async fn populate(&self, client: &DevClusterAdminClient) -> Result<(), DevClusterError> {
+    pub async fn create_sample_data(
+        &self,
+        client: &DevClusterAdminClient,
+    ) -> Result<(), DevClusterError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
-            let etc = managed_files_folder(self.directory.parent().unwrap_or(&self.directory));
+            let etc = template_output_folder(self.directory.parent().unwrap_or(&self.directory));
             add_sample_template(client, &etc).await.map_err(DevClusterError::Call)?;
             add_sample_config(client).await.map_err(DevClusterError::Call)?;
             durable_file::replace_atomically(&marker, b"", 0o600)

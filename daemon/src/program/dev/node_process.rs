@@ -79,7 +79,7 @@ impl DevClusterStopSignals {
     }
 
     /// Runs `work` to completion, whatever signals arrive.
-    pub fn run_to_end<T>(&self, work: impl Future<Output = T>) -> T {
+    pub fn run_ignoring_signals<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
     }
 

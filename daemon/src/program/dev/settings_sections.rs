@@ -21,26 +21,26 @@ pub fn append_section(data: &Path, name: &str, section: &Value) -> Result<(), De
 }
 
 /// Lets other users pass through a directory, without listing it.
-pub fn allow_traversal(directory: &Path) -> Result<(), DevClusterError> {
+pub fn allow_directory_traversal(directory: &Path) -> Result<(), DevClusterError> {
     let mode = fs::metadata(directory).map(|found| found.permissions().mode() | 0o011);
     mode.and_then(|mode| fs::set_permissions(directory, Permissions::from_mode(mode)))
         .map_err(io_error(format!("change the mode of {}", directory.display())))
 }
 
 /// The folder in which all nodes of a development cluster let templates write.
-pub fn managed_files_folder(cluster: &Path) -> PathBuf {
+pub fn template_output_folder(cluster: &Path) -> PathBuf {
     cluster.canonicalize().unwrap_or_else(|_| cluster.to_owned()).join("etc")
 }
 
 /// Gives a node `files.folder` and `files.allow`, unless its settings file has a section `files`.
-pub fn add_files_folder(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
+pub fn add_files_section(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
     if has_section(data, "files") {
         return Ok(());
     }
     if nix::unistd::Uid::effective().is_root() {
-        allow_traversal(cluster)?;
+        allow_directory_traversal(cluster)?;
     }
-    let allowed = managed_files_folder(cluster);
+    let allowed = template_output_folder(cluster);
     tiebeamd_store::durable_file::create_readable_dirs(&allowed)
         .map_err(io_error(format!("create {}", allowed.display())))?;
     let folder = cluster.join(format!("files/n{id}"));

@@ -4,10 +4,10 @@
 //! the master recognizes the node. A marker file exists while the join is in progress. The identity
 //! is written last, because it marks the directory as a complete node.
 
-use super::pinned_https::{self, CaPinnedPostRequest, JoinDialError};
+use super::pinned_https::{self, PinnedHttpsError, PinnedHttpsRequest};
 use crate::local::ca::{self, CaError};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, chain_from_pem};
-use crate::local::hardening::{self, DataDirLock, HardeningError};
+use crate::local::hardening::{self, DataDirLock, ProcessOrDataDirError};
 use crate::local::keys::{self, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
@@ -77,7 +77,7 @@ pub enum JoinError {
     Folder(PathBuf, #[source] std::io::Error),
     /// Another process uses the directory, or its owner or permissions are wrong.
     #[error("the directory cannot be used now")]
-    Lock(#[source] HardeningError),
+    Lock(#[source] ProcessOrDataDirError),
     /// A key cannot be generated or stored.
     #[error("the keys cannot be created or stored")]
     Keys(#[source] NodeKeyError),
@@ -86,7 +86,7 @@ pub enum JoinError {
     Certificates(#[source] CaError),
     /// The cluster was not reached.
     #[error("the cluster cannot be asked")]
-    Dial(#[source] JoinDialError),
+    Dial(#[source] PinnedHttpsError),
     /// The master refused the join.
     #[error("the cluster refuses: {0}")]
     Refused(String),
@@ -150,7 +150,7 @@ pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError
     };
     let answer = send_join_request(&options.master, &token, &request).await?;
     let details = verify_response(options, &token, &key, &answer)?;
-    check_earlier_join(options, &request.address, answer.node_id, &details.entry)?;
+    check_matches_earlier_join(options, &request.address, answer.node_id, &details.entry)?;
     write_node_files(options, &settings, &answer, details)?;
     Ok(JoinReport { cluster: answer.cluster_name, node_id: answer.node_id })
 }
@@ -218,7 +218,7 @@ async fn send_join_request(
     loop {
         let pin = &token.pin;
         let body = body.clone();
-        let post = CaPinnedPostRequest {
+        let post = PinnedHttpsRequest {
             method: http::Method::POST,
             address: &address,
             pin,
@@ -243,9 +243,9 @@ async fn send_join_request(
             }
             Ok(reply) => return Err(JoinError::Refused(parse_error_body(&reply.body))),
             Err(
-                error @ (JoinDialError::Address(_)
-                | JoinDialError::Tls(..)
-                | JoinDialError::Setup(_)),
+                error @ (PinnedHttpsError::Address(_)
+                | PinnedHttpsError::Tls(..)
+                | PinnedHttpsError::Setup(_)),
             ) => {
                 return Err(JoinError::Dial(error));
             }
@@ -331,7 +331,7 @@ fn verify_response(
 
 /// Fails if an earlier join, whose response was lost, added this node with a different id, name or
 /// address. The other nodes keep using the address from that join.
-fn check_earlier_join(
+fn check_matches_earlier_join(
     options: &JoinOptions,
     address: &str,
     node: u32,
@@ -421,10 +421,10 @@ mod tests {
     fn mismatch_with_an_earlier_join_is_reported() {
         let entry = json!({"id": 12, "name": "n12", "address": "n12:20003"});
         let asked = options("0.0.0.0:20003");
-        assert!(check_earlier_join(&asked, "n12:20003", 12, &entry).is_ok());
-        let error =
-            check_earlier_join(&asked, "n21:20003", 12, &entry).expect_err("another address");
+        assert!(check_matches_earlier_join(&asked, "n12:20003", 12, &entry).is_ok());
+        let error = check_matches_earlier_join(&asked, "n21:20003", 12, &entry)
+            .expect_err("another address");
         assert!(error.to_string().contains("n12:20003"), "{error}");
-        assert!(check_earlier_join(&asked, "n12:20003", 13, &entry).is_err());
+        assert!(check_matches_earlier_join(&asked, "n12:20003", 13, &entry).is_err());
     }
 }

@@ -32,7 +32,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum JoinDialError {
+pub enum PinnedHttpsError {
     /// The address is not `host:port`.
     #[error("{0:?} is not HOST:PORT")]
     Address(String),
@@ -59,7 +59,7 @@ pub enum JoinDialError {
     Body(String, #[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-pub struct JoinHttpResponse {
+pub struct PinnedHttpsResponse {
     pub status: u16,
     /// The target of a redirect.
     pub location: Option<String>,
@@ -67,7 +67,7 @@ pub struct JoinHttpResponse {
 }
 
 /// One request with a body.
-pub struct CaPinnedPostRequest<'a> {
+pub struct PinnedHttpsRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
     /// The fingerprint of the CA that must have signed the server's certificate.
@@ -82,11 +82,11 @@ pub struct CaPinnedPostRequest<'a> {
 /// Sends the request on a new connection.
 ///
 /// # Errors
-/// See [`JoinDialError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or
+/// See [`PinnedHttpsError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or
 /// `Setup` error.
-pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, JoinDialError> {
+pub async fn post(post: PinnedHttpsRequest<'_>) -> Result<PinnedHttpsResponse, PinnedHttpsError> {
     let address = post.address.to_owned();
-    let late = |_| JoinDialError::Timeout(address.clone());
+    let late = |_| PinnedHttpsError::Timeout(address.clone());
     let connected = tokio::time::timeout(CONNECT_WAIT, connect_pinned_tls(&address, post.pin));
     let stream = connected.await.map_err(late)??;
     let mut request = Request::builder()
@@ -97,8 +97,8 @@ pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, Joi
     if let Some(login) = post.authorization {
         request = request.header(AUTHORIZATION, login);
     }
-    let request = request.body(Full::new(post.body)).map_err(JoinDialError::Request)?;
-    let broke = |error| JoinDialError::Http(address.clone(), error);
+    let request = request.body(Full::new(post.body)).map_err(PinnedHttpsError::Request)?;
+    let broke = |error| PinnedHttpsError::Http(address.clone(), error);
     let exchange = async {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
@@ -108,9 +108,9 @@ pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, Joi
         let location = answer.headers().get(LOCATION).and_then(|l| l.to_str().ok());
         let location = location.map(str::to_owned);
         let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| JoinDialError::Body(address.clone(), error))?.to_bytes();
+        let body = body.map_err(|error| PinnedHttpsError::Body(address.clone(), error))?.to_bytes();
         driven.abort();
-        Ok(JoinHttpResponse { status, location, body })
+        Ok(PinnedHttpsResponse { status, location, body })
     };
     tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.map_err(late)?
 }
@@ -118,16 +118,16 @@ pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, Joi
 async fn connect_pinned_tls(
     address: &str,
     pin: &CaPin,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>, JoinDialError> {
-    let wrong = || JoinDialError::Address(address.to_owned());
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, PinnedHttpsError> {
+    let wrong = || PinnedHttpsError::Address(address.to_owned());
     let (host, port) = crate::local::settings::split_host_port(address).ok_or_else(wrong)?;
     let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
     let tcp = TcpStream::connect((host, port)).await;
-    let tcp = tcp.map_err(|error| JoinDialError::Connect(address.to_owned(), error))?;
+    let tcp = tcp.map_err(|error| PinnedHttpsError::Connect(address.to_owned(), error))?;
     let pinned = PinnedCaVerifier { pin: pin.clone() };
     let mut config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(JoinDialError::Setup)?
+        .map_err(PinnedHttpsError::Setup)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(pinned))
         .with_no_client_auth();
@@ -136,9 +136,9 @@ async fn connect_pinned_tls(
     let is_refusal =
         |error: &std::io::Error| error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     connected.map_err(|error| match is_refusal(&error) {
-        true => JoinDialError::Tls(address.to_owned(), error),
+        true => PinnedHttpsError::Tls(address.to_owned(), error),
         // The peer hung up. That proves nothing, because it may be stopping or overloaded.
-        false => JoinDialError::Connect(address.to_owned(), error),
+        false => PinnedHttpsError::Connect(address.to_owned(), error),
     })
 }
 
@@ -216,7 +216,7 @@ mod tests {
         tokio::spawn(async move { drop(listener.accept().await) });
         let pin = CaPin::from_fingerprint(&"0".repeat(64)).expect("a pin");
         let error = connect_pinned_tls(&address, &pin).await.expect_err("nobody there");
-        assert!(matches!(error, JoinDialError::Connect(..)), "{error:?}");
+        assert!(matches!(error, PinnedHttpsError::Connect(..)), "{error:?}");
     }
 
     #[test]

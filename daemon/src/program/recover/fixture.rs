@@ -1,7 +1,7 @@
 //! Data folders for the tests of the offline commands, made without a daemon.
 
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
-use crate::program::init::{InitOptions, init_cluster};
+use crate::program::init::{ClusterInitOptions, init_cluster};
 use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
@@ -19,12 +19,12 @@ use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, RunningHistory};
+use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
 
 /// Initializes a data directory in which node 11 is the only member of cluster `prod`.
 pub(crate) async fn init_single_node_dir() -> ScratchFolder {
     let folder = ScratchFolder::new();
-    let options = InitOptions {
+    let options = ClusterInitOptions {
         data: folder.path().to_owned(),
         node_id: 11,
         name: "n11".to_owned(),
@@ -92,7 +92,8 @@ pub(crate) fn append_log_entries(data: &Path, payloads: Vec<Vec<u8>>, commit: u6
 pub(crate) fn take_snapshot(data: &Path) {
     let replayed = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
+    let history =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
     for record in &replayed.records {
         history.handle.archive(record.clone()).unwrap();
     }

@@ -18,7 +18,7 @@ pub mod skip_entry;
 mod tests;
 
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::hardening::{self, HardeningError};
+use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
@@ -29,7 +29,7 @@ use confirm::{RecoverConfirmationError, confirm_cluster_name, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
+use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecoveryParams};
 use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
@@ -40,7 +40,7 @@ use tiebeam_replica::recovery::{self, RaftRecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{
-    History, HistoryError, HistoryOptions, RunningHistory, verify_segments,
+    History, HistoryError, HistoryOptions, RunningHistoryStore, verify_segments,
 };
 
 /// The options of `recover --only-voter`.
@@ -59,7 +59,7 @@ pub struct RecoverOnlyVoterOptions {
 pub enum ClusterRecoveryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
-    Folder(#[source] HardeningError),
+    Folder(#[source] ProcessOrDataDirError),
     /// The node's identity cannot be read or written.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
@@ -208,7 +208,7 @@ fn run_only_voter_recovery(
     let term = offline.log().hard_state.term.max(replayed.state.term) + 1;
     let uncertain = offline.last_index().saturating_sub(offline.known_commit_index());
     let state = rewrite_history_tail(data, &replayed, |floor| {
-        build_recovered_incarnation(&identity, &keys, &replayed.state, (term, uncertain, floor))
+        build_recovery_params(&identity, &keys, &replayed.state, (term, uncertain, floor))
     })?;
     hook("recover.history.after")?;
     let raft_id = state.members.get(&identity.node_id).map(|member| member.raft_id);
@@ -267,7 +267,7 @@ fn check_history_against_log(
 
 /// Opens the history as a normal start does, and returns the index of its newest record.
 fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
-    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, None))?;
+    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
@@ -318,7 +318,7 @@ fn confirmation_text(
     )
 }
 
-fn build_recovered_incarnation(
+fn build_recovery_params(
     identity: &Identity,
     keys: &NodeKeys,
     state: &State,
@@ -333,7 +333,7 @@ fn build_recovered_incarnation(
     }
     let reason = format!("the quorum was lost for good; node {} goes on alone", identity.node_id);
     Ok(ClusterRecoveryParams {
-        cause: ClusterIncarnationCause::Recovered,
+        cause: ClusterRecoveryKind::Recovered,
         term,
         node: identity.node_id,
         name: identity.name.clone(),
@@ -359,8 +359,8 @@ fn rewrite_history_tail(
 ) -> Result<State, ClusterRecoveryError> {
     let failed = ClusterRecoveryError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let thread =
-        RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
+    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from)))
+        .map_err(failed)?;
     let written = (|| {
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;
@@ -368,11 +368,11 @@ fn rewrite_history_tail(
         let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
         let records =
-            state.begin_incarnation(&build(floor)?).map_err(ClusterRecoveryError::Config)?;
+            state.restart_as_single_node(&build(floor)?).map_err(ClusterRecoveryError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }
-        thread.handle.sync_to(state.chain.index).map_err(failed)?;
+        thread.handle.wait_until_durable(state.chain.index).map_err(failed)?;
         Ok(state)
     })();
     let stopped = thread.stop().map_err(failed);
@@ -397,7 +397,7 @@ fn retention_floor_after_gaps(
     // Read only the record's hash chain link, because the body of a read job's record may have been
     // pruned.
     let links =
-        history.chained_records(last + 1, last + 1).map_err(ClusterRecoveryError::History)?;
+        history.records_with_links(last + 1, last + 1).map_err(ClusterRecoveryError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }

@@ -7,7 +7,7 @@
 
 use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
-use crate::local::hardening::{self, HardeningError};
+use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError};
@@ -34,7 +34,7 @@ pub struct SkipEntryOptions {
 pub enum SkipRaftEntryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
-    Folder(#[source] HardeningError),
+    Folder(#[source] ProcessOrDataDirError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
@@ -126,7 +126,7 @@ pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRa
     if was_entry_applied(data, &offline, index, identity.raft_id()) {
         return Err(SkipRaftEntryError::InHistory(index));
     }
-    let replacement = Proposal::skip_marker_for(&entry.payload);
+    let replacement = Proposal::placeholder_for_skipped_entry(&entry.payload);
     let digest = hex(&{
         use sha2::Digest;
         sha2::Sha256::digest(&entry.payload)
@@ -175,7 +175,7 @@ fn describe_log_entry(entry: &Result<Proposal, ProposalDecodeError>) -> String {
 fn replace_log(
     data: &Path,
     sibling: &str,
-    content: &tiebeam_replica::raft_log::RecoveredLog,
+    content: &tiebeam_replica::raft_log::RecoveredRaftLog,
 ) -> Result<(), SkipRaftEntryError> {
     let log = data.join(LOG_FOLDER);
     let new = data.join(sibling);

@@ -99,7 +99,8 @@ async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     let outcome = become_only_voter(&recover_request(&folder)).unwrap();
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
-    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let history =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     let record =
         history.history.job_record(&format!("11.{GAP}")).unwrap().expect("the record of it");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
@@ -179,11 +180,12 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     let folder = ScratchFolder::new();
     let records = RecordGenerator::new().next_jobs(30);
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
-    let first = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let first =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());
     first.stop().unwrap();
     let behind = HistoryOptions::for_recovery(folder.path(), Head { index: 21, hash: hash(21) });
-    let thread = RunningHistory::spawn(&behind).unwrap();
+    let thread = RunningHistoryStore::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     // Record 22 belongs to a read job, so it is pruned.
     thread.handle.hide_read_jobs_below(31);
@@ -199,7 +201,8 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
 #[tokio::test]
 async fn an_unreadable_history_is_detected_before_recovery_starts() {
     let folder = survivor_dir().await;
-    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let history =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     history.handle.archive(RecordGenerator::new().next_job()).unwrap();
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
@@ -218,7 +221,7 @@ async fn an_applied_entry_cannot_be_skipped() {
     let data = folder.path().to_owned();
     let state = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().state;
     append_log_entries(&data, encode_config_changes(&state, 100, 2), 5);
-    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
+    let history = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
     for record in OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().records {
         history.handle.archive(record).unwrap();
     }

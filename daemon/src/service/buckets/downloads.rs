@@ -1,7 +1,7 @@
 //! Streams listings and files to clients.
 
-use super::{TRANSFERS_MAX, acquire_transfer};
-use crate::background::file_replication::fetch::{self, FILE_ROUTE, FileStoreError};
+use super::{TRANSFERS_MAX, acquire_transfer_permit};
+use crate::background::file_replication::fetch::{self, FILE_ROUTE, FileReplicationError};
 use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
 use bytes::Bytes;
@@ -20,30 +20,30 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 /// The limits of one kind of reader.
-pub(super) struct DownloadLimits {
+pub(super) struct BucketDownloadLimits {
     transfers: Semaphore,
     /// The chunks in memory, including those that a client has not taken yet.
     chunks: Semaphore,
 }
 
-impl DownloadLimits {
-    const fn new() -> DownloadLimits {
-        DownloadLimits {
+impl BucketDownloadLimits {
+    const fn new() -> BucketDownloadLimits {
+        BucketDownloadLimits {
             transfers: Semaphore::const_new(TRANSFERS_MAX),
             chunks: Semaphore::const_new(4 * TRANSFERS_MAX),
         }
     }
 }
 
-pub(super) static PUBLIC_DOWNLOADS: DownloadLimits = DownloadLimits::new();
-pub(super) static PRIVATE_DOWNLOADS: DownloadLimits = DownloadLimits::new();
+pub(super) static PUBLIC_DOWNLOADS: BucketDownloadLimits = BucketDownloadLimits::new();
+pub(super) static PRIVATE_DOWNLOADS: BucketDownloadLimits = BucketDownloadLimits::new();
 
-struct CountedChunk {
+struct DownloadChunkWithPermit {
     bytes: Vec<u8>,
     _permit: SemaphorePermit<'static>,
 }
 
-impl AsRef<[u8]> for CountedChunk {
+impl AsRef<[u8]> for DownloadChunkWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -79,21 +79,21 @@ pub(super) async fn open_file(
     engine: &Engine,
     state: &State,
     path: &str,
-    limits: &'static DownloadLimits,
+    limits: &'static BucketDownloadLimits,
     stop: CancellationToken,
 ) -> Result<BucketReply, BucketError> {
     let not_found = || BucketError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
     let content = state.files.get(path).map(BucketFile::content).ok_or_else(not_found)?;
-    let permit = acquire_transfer(&limits.transfers).await?;
+    let permit = acquire_transfer_permit(&limits.transfers).await?;
     let sha256 = content.sha256.to_string();
     let digest = sha256.clone();
     let open = async {
-        fetch::ensure_stored(engine, content, FILE_ROUTE, None).await?;
+        fetch::fetch_file_if_missing(engine, content, FILE_ROUTE, None).await?;
         Ok(with_file_store(engine, move |store| store.open(&digest)).await?)
     };
     let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
     let file = opened.map_err(|error| match error {
-        FileStoreError::Missing => BucketError::unavailable(format!(
+        FileReplicationError::Missing => BucketError::unavailable(format!(
             "{path} is listed, but no node that answers has it; start them all, or upload it again"
         )),
         other => BucketError::unavailable(format!("this node cannot get {path}: {other}")),
@@ -105,13 +105,13 @@ pub(super) async fn open_file(
 async fn read_chunk(
     file: Arc<File>,
     range: Range<u64>,
-    limits: &'static DownloadLimits,
+    limits: &'static BucketDownloadLimits,
 ) -> io::Result<Bytes> {
-    let permit = acquire_transfer(&limits.chunks).await.or(Err(io::ErrorKind::TimedOut))?;
+    let permit = acquire_transfer_permit(&limits.chunks).await.or(Err(io::ErrorKind::TimedOut))?;
     let read = move || {
         let mut chunk = vec![0; (range.end - range.start) as usize];
         file.read_exact_at(&mut chunk, range.start)?;
-        Ok(Bytes::from_owner(CountedChunk { bytes: chunk, _permit: permit }))
+        Ok(Bytes::from_owner(DownloadChunkWithPermit { bytes: chunk, _permit: permit }))
     };
     tokio::task::spawn_blocking(read).await?
 }
@@ -120,7 +120,7 @@ async fn read_chunk(
 fn stream_range(
     file: File,
     range: Range<u64>,
-    limits: &'static DownloadLimits,
+    limits: &'static BucketDownloadLimits,
     permit: SemaphorePermit<'static>,
     stop: CancellationToken,
 ) -> ByteStream {

@@ -1,8 +1,8 @@
 //! Serves the buckets over HTTP: listings, downloads, uploads and deletions.
 
-mod access;
-mod changes;
+mod authorization;
 mod downloads;
+mod upload_and_delete;
 
 use crate::engine::Engine;
 use http::StatusCode;
@@ -21,7 +21,7 @@ const TRANSFERS_MAX: usize = 64;
 const READ_INDEX_WAIT: Duration = Duration::from_millis(500);
 const READ_INDEX_ATTEMPTS: u32 = 10;
 
-async fn acquire_transfer(
+async fn acquire_transfer_permit(
     permits: &'static Semaphore,
 ) -> Result<SemaphorePermit<'static>, BucketError> {
     let permit = tokio::time::timeout(SILENCE_MAX, permits.acquire()).await;
@@ -32,7 +32,7 @@ async fn acquire_transfer(
 
 /// The newest State, or this node's own if there is no master. So a read follows every confirmed
 /// write, and still works in a minority.
-async fn newest_state(engine: &Engine) -> Result<Arc<State>, BucketError> {
+async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, BucketError> {
     for _ in 0..READ_INDEX_ATTEMPTS {
         if engine.cluster.online_leader().is_none() {
             return Ok(engine.applied.state());
@@ -51,7 +51,7 @@ fn stopping_error() -> BucketError {
 }
 
 fn no_bucket_error(name: &str) -> BucketError {
-    let text = bucket_files::FilePutRefusal::NoBucket(name.to_owned());
+    let text = bucket_files::BucketUploadError::NoBucket(name.to_owned());
     BucketError::new(StatusCode::NOT_FOUND, text)
 }
 
@@ -70,12 +70,12 @@ pub(super) async fn handle_request(
         false => bucket_files::check_file_path(&path),
     };
     checked.map_err(|rule| BucketError::new(StatusCode::BAD_REQUEST, rule))?;
-    let state = newest_state(&engine).await?;
+    let state = linearizable_or_local_state(&engine).await?;
     // BucketFS clients list the buckets without a login, so their names are no secret on that port.
     let is_open = request.is_bucketfs_port && (path.is_empty() || !state.has_bucket(bucket))
         || is_read && state.is_public_bucket(bucket);
     if !is_open {
-        access::authorize(&engine, &state, &mut request, bucket).await?;
+        authorization::authorize(&engine, &state, &mut request, bucket).await?;
     }
     match request.operation {
         _ if path.is_empty() => Ok(downloads::list_buckets(&state)),
@@ -88,7 +88,9 @@ pub(super) async fn handle_request(
             };
             downloads::open_file(&engine, &state, &path, limits, request.call.stop).await
         }
-        BucketOperation::Upload => changes::upload(&engine, request.call, &path, body).await,
-        BucketOperation::Delete => changes::delete(&engine, &request.call, &path).await,
+        BucketOperation::Upload => {
+            upload_and_delete::upload(&engine, request.call, &path, body).await
+        }
+        BucketOperation::Delete => upload_and_delete::delete(&engine, &request.call, &path).await,
     }
 }

@@ -25,7 +25,7 @@ use tiebeam_core::membership::{JoinToken, RaftId};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
-use tiebeamd_front::service_trait::{JoinCall, RpcCallContext};
+use tiebeamd_front::service_trait::{NodeJoinHttpRequest, RpcCallContext};
 
 /// Longest wait for the end of `node_add`, which has a deadline of its own.
 const JOB_WAIT: Duration = Duration::from_secs(70);
@@ -77,7 +77,7 @@ impl JoinRefusal {
 }
 
 /// Handles one join request.
-pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) {
+pub async fn handle_join(engine: Arc<Engine>, call: NodeJoinHttpRequest) -> (StatusCode, Value) {
     match admit_joining_node(&engine, call).await {
         Ok(answer) => (StatusCode::OK, json!(answer)),
         Err(refusal) => (refusal.status(), json!({"error": refusal.to_string()})),
@@ -96,11 +96,11 @@ struct VerifiedJoinRequest {
 
 async fn admit_joining_node(
     engine: &Arc<Engine>,
-    call: JoinCall,
+    call: NodeJoinHttpRequest,
 ) -> Result<JoinResponse, JoinRefusal> {
     let verified = match verify_join_request(engine, &call) {
         Err(JoinRefusal::Token) => {
-            engine.auth.reject_join(&submit::format_request_source(call.source)).await;
+            engine.auth.audit_and_delay_join(&submit::format_request_source(call.source)).await;
             return Err(JoinRefusal::Token);
         }
         verified => verified?,
@@ -138,7 +138,7 @@ async fn admit_joining_node(
 /// Reads the request and checks its token.
 fn verify_join_request(
     engine: &Engine,
-    call: &JoinCall,
+    call: &NodeJoinHttpRequest,
 ) -> Result<VerifiedJoinRequest, JoinRefusal> {
     let malformed = |text: &str| JoinRefusal::Malformed(text.to_owned());
     let request: Result<JoinRequest, _> = serde_json::from_slice(&call.body);
@@ -183,7 +183,7 @@ fn node_name(state: &State, node: u32) -> String {
 /// Runs `node_add` as the token's issuer and waits for it to finish.
 async fn run_node_add(
     engine: &Arc<Engine>,
-    call: JoinCall,
+    call: NodeJoinHttpRequest,
     verified: &VerifiedJoinRequest,
 ) -> Result<(), JoinRefusal> {
     let caller = caller_for_one_time_secret(&engine.applied.state(), &verified.token.issuer);

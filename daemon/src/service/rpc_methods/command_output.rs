@@ -2,10 +2,10 @@
 
 use super::arguments::RpcArguments;
 use super::job_lifecycle::audit_job_read;
-use super::{MethodAccess, RpcMethodDeclaration, caller_name};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
 use crate::background::output_replication::replicate::{self, CommandOutputReadError};
 use crate::engine::Engine;
-use crate::pipeline::{live_output, result_for_caller};
+use crate::pipeline::{job_result_visibility, live_output};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 pub(super) const JOB_OUTPUT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_output",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id", "command", "from"],
     signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
     help: "job_output(id, command[, from]): the bytes that the command printed, from this one on: \
@@ -31,8 +31,11 @@ async fn job_output(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let (record, _) =
-        result_for_caller::visible_job_record(&engine, caller_name(&call), a.required_string(0)?)?;
+    let (record, _) = job_result_visibility::visible_job_record(
+        &engine,
+        caller_name(&call),
+        a.required_string(0)?,
+    )?;
     audit_job_read(&engine, &call, &record);
     let command = find_command(&engine, &record, a.required_string(1)?)?;
     let from = match a.value_at(2) {

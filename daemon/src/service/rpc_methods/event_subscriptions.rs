@@ -3,14 +3,14 @@
 //! The subscriber's permissions are checked for each event at delivery.
 
 use super::arguments::RpcArguments;
-use super::{MethodAccess, RpcMethodDeclaration, caller_name, until_revoked};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, until_revoked};
 use crate::engine::Engine;
-use crate::engine::config_read_right::check_config_read;
+use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::event_subscriptions::POLL_S;
 use crate::engine::event_subscriptions::SubscriberCursor;
 use crate::engine::event_subscriptions::SubscriptionFilter;
 use crate::engine::event_subscriptions::format_cursor;
-use crate::state::job_progress::ProgressUpdate;
+use crate::state::job_progress::JobProgressUpdate;
 use futures_util::stream;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 pub(super) const SUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "subscribe",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["string"], &["string", "struct"]],
     help: "subscribe({jobs, kinds, path, since}): an id for events() and unsubscribe()",
@@ -35,7 +35,7 @@ pub(super) const SUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const UNSUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "unsubscribe",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
     help: "unsubscribe(id): ends a subscription",
@@ -45,7 +45,7 @@ pub(super) const UNSUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const EVENTS: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "events",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["array", "string"], &["array", "string", "double"]],
     help: "events(id[, timeout_s]): what happened since the last call; empty after the time. \
@@ -68,12 +68,12 @@ fn parse_filter(
     value: &Value,
 ) -> Result<SubscriptionFilter, RpcError> {
     let filter = SubscriptionFilter::parse(value)?;
-    filter.path.iter().try_for_each(|path| check_config_read(engine, user, path, false))?;
+    filter.path.iter().try_for_each(|path| authorize_config_read(engine, user, path, false))?;
     Ok(filter)
 }
 
 /// Reads the job's record only if the revision also changed something above or beside the path.
-fn has_change_at(engine: &Engine, event: &Event, path: &ConfigPath) -> bool {
+fn event_changes_config_path(engine: &Engine, event: &Event, path: &ConfigPath) -> bool {
     let ClusterEventBody::Config { scope, job, .. } = &event.body else { return false };
     let scope = ConfigPath::from_unchecked(scope);
     let is_in_record = || {
@@ -91,7 +91,7 @@ fn next_event_page(
     at: SubscriberCursor,
 ) -> (Vec<Value>, SubscriberCursor) {
     let page = engine.applied.events_after(at.cursor, PAGE_SIZE);
-    let viewer = engine.job_viewer(user);
+    let viewer = engine.job_visibility_for_user(user);
     let mut out = Vec::new();
     if let Some((from, to)) = page.gap {
         out.push(json!({"gap": {"from": format_cursor(from), "to": format_cursor(to)}}));
@@ -99,8 +99,9 @@ fn next_event_page(
     let here = page.gap.map_or(at.cursor, |(_, to)| to);
     let cursor = page.events.last().map_or(here, |event| event.cursor);
     if let Some(path) = &filter.path {
-        if check_config_read(engine, user, path, false).is_ok() {
-            let changes = page.events.iter().filter(|event| has_change_at(engine, event, path));
+        if authorize_config_read(engine, user, path, false).is_ok() {
+            let changes =
+                page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
             out.extend(changes.map(Event::to_json));
         }
         return (out, SubscriberCursor { cursor, ..at });
@@ -119,10 +120,10 @@ fn next_event_page(
     let is_wanted = |event: &&Event| may_see(event) && filter.matches_event(user, event);
     out.extend(page.events.iter().filter(is_wanted).map(Event::to_json));
     let (updates, update_count) = engine.metrics.progress.updates_after(at.progress_count);
-    let is_wanted = |update: &&ProgressUpdate| {
+    let is_wanted = |update: &&JobProgressUpdate| {
         viewer.can_see_job(&update.user, &update.job) && filter.matches_progress(user, update)
     };
-    out.extend(updates.iter().filter(is_wanted).map(ProgressUpdate::to_json));
+    out.extend(updates.iter().filter(is_wanted).map(JobProgressUpdate::to_json));
     out.retain_mut(|event| {
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
             return true;
@@ -135,15 +136,15 @@ fn next_event_page(
 }
 
 /// Waits for events and job progress updates that arrive after the watcher was created.
-struct EventWatcher {
+struct EventAndProgressWatcher {
     events: watch::Receiver<(u64, u32)>,
     progress: watch::Receiver<u64>,
 }
 
-impl EventWatcher {
-    fn from_now(engine: &Engine) -> EventWatcher {
+impl EventAndProgressWatcher {
+    fn from_now(engine: &Engine) -> EventAndProgressWatcher {
         let progress = engine.metrics.progress.watch_update_count();
-        EventWatcher { events: engine.applied.watch_event_cursor(), progress }
+        EventAndProgressWatcher { events: engine.applied.watch_event_cursor(), progress }
     }
 
     /// Waits for a new event or progress update. Returns `None` once a sender has closed.
@@ -165,7 +166,7 @@ fn event_stream(
     let at = initial_cursor(&engine, &filter);
     let start = (engine, user, filter, at, VecDeque::<Value>::new());
     Box::pin(stream::unfold(start, |(engine, user, filter, mut at, mut ready)| async move {
-        let mut watcher = EventWatcher::from_now(&engine);
+        let mut watcher = EventAndProgressWatcher::from_now(&engine);
         loop {
             if let Some(event) = ready.pop_front() {
                 return Some((event, (engine, user, filter, at, ready)));
@@ -225,7 +226,7 @@ async fn long_poll_events(
     };
     let _waits = engine.wait_limits.acquire(user)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
-    let mut watcher = EventWatcher::from_now(&engine);
+    let mut watcher = EventAndProgressWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(until_revoked(&engine, &call));
     let mut found = loop {
         let (found, next) = next_event_page(&engine, user, &filter, at);

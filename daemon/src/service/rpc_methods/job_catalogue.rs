@@ -1,7 +1,7 @@
 //! `job_list`, `job_help` and `job_desc`. Every node serves them from the job declarations.
 
 use super::arguments::RpcArguments;
-use super::{MethodAccess, RpcMethodDeclaration};
+use super::{RpcLoginRequirement, RpcMethodDeclaration};
 use crate::engine::Engine;
 use crate::pipeline::submit::find_job_definition;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tiebeamd_front::service_trait::RpcMethodPlacement;
 pub(super) const JOB_LIST: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_list",
     class: RpcMethodPlacement::Here,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &[],
     signatures: &[&["array"]],
     help: "job_list(): the names of all jobs, sorted",
@@ -21,7 +21,7 @@ pub(super) const JOB_LIST: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_HELP: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_help",
     class: RpcMethodPlacement::Here,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["name"],
     signatures: &[&["string", "string"]],
     help: "job_help(name): what a job does, its parameters, who may run it, examples",
@@ -31,7 +31,7 @@ pub(super) const JOB_HELP: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_DESC: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_desc",
     class: RpcMethodPlacement::Here,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["name"],
     signatures: &[&["array", "string"]],
     help: "job_desc(name): [true, details] with 12 details, or [false, message]",

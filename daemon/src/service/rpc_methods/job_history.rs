@@ -3,7 +3,7 @@
 
 use super::arguments::RpcArguments;
 use super::parent_child_fields::add_parent_fields;
-use super::{MethodAccess, RpcMethodDeclaration, caller_name};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,7 +18,9 @@ use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
-use tiebeamd_store::history::{HistoryError, HistoryRequest, PAGE_RECORDS_MAX, SearchPage};
+use tiebeamd_store::history::{
+    HistoryError, HistorySearchPage, HistorySearchRequest, PAGE_RECORDS_MAX,
+};
 
 /// The longest time that a child job can outlive a stopped parent job, which equals the longest job
 /// deadline.
@@ -27,7 +29,7 @@ const CHILD_OVERRUN_US: i64 = 7 * 86_400_000_000;
 pub(super) const JOB_HISTORY: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_history",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
     help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
@@ -42,10 +44,10 @@ async fn job_history(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let mut request = HistoryRequest::from_json(a.value_at(0))?;
+    let mut request = HistorySearchRequest::from_json(a.value_at(0))?;
     let user = caller_name(&call).to_owned();
     let state = engine.applied.state();
-    let viewer = engine.job_viewer(&user);
+    let viewer = engine.job_visibility_for_user(&user);
     let sees_all = viewer.sees_all;
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
@@ -53,7 +55,7 @@ async fn job_history(
         // A child job has the same user as its parent and ends after the parent began. The history
         // indexes can filter by both user and time.
         let (parent, _) =
-            crate::pipeline::result_for_caller::visible_job_record(&engine, &user, parent_id)?;
+            crate::pipeline::job_result_visibility::visible_job_record(&engine, &user, parent_id)?;
         request.filter.user.get_or_insert_with(|| parent.user.to_string());
         request.filter.since = request.filter.since.max(parent.stages.submitted);
         let last = parent.stages.finished.map(|end| match parent.outcome {
@@ -109,10 +111,10 @@ fn canonical_device_name(state: &State, name: String) -> String {
 
 fn search_history(
     engine: &Engine,
-    request: &HistoryRequest,
+    request: &HistorySearchRequest,
     visible_to: Option<&str>,
-) -> Result<SearchPage, HistoryError> {
-    let HistoryRequest { filter, cursor, limit } = request;
+) -> Result<HistorySearchPage, HistoryError> {
+    let HistorySearchRequest { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
     // The indexes do not identify child jobs or dry runs, so read the full record of each job that
     // might be either.
@@ -161,7 +163,7 @@ async fn wait_until_archived(engine: &Engine, at_call: &State) {
 fn live_job_summaries(
     state: &State,
     initial: &State,
-    request: &HistoryRequest,
+    request: &HistorySearchRequest,
     visible_to: Option<&str>,
 ) -> Vec<Value> {
     let jobs = state.jobs.values().rev().filter(|job| {
@@ -186,7 +188,7 @@ fn append_history_page(records: &mut Vec<Value>, page: Vec<Value>) {
     records.extend(page);
 }
 
-fn matches_filter(record: &JobRecord, request: &HistoryRequest) -> bool {
+fn matches_filter(record: &JobRecord, request: &HistorySearchRequest) -> bool {
     let filter = &request.filter;
     let submitted = record.stages.submitted.unwrap_or_default();
     filter.name.as_ref().is_none_or(|name| **name == *record.name)
@@ -247,7 +249,7 @@ mod tests {
         job.stage = Stage::Finished;
         let mut state = before.clone();
         state.jobs.insert(7, Arc::new(job));
-        let request = HistoryRequest::default();
+        let request = HistorySearchRequest::default();
         let mut records = live_job_summaries(&state, &state, &request, Some("admin"));
         assert_eq!((records.len(), &records[0]["job"]), (1, &json!("11.7")));
         assert!(live_job_summaries(&state, &state, &request, Some("eve")).is_empty());

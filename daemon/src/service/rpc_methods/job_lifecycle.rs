@@ -2,13 +2,13 @@
 
 use super::arguments::RpcArguments;
 use super::{
-    MethodAccess, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
+    RpcLoginRequirement, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
     secret_reveal, until_revoked_or_isolated,
 };
-use crate::cluster::MemberWaitCountGuard;
+use crate::cluster::ApplyWaiterCountGuard;
 use crate::engine::Engine;
 use crate::engine::unrecorded_read_results;
-use crate::pipeline::{live_output, result_for_caller, submit};
+use crate::pipeline::{job_result_visibility, live_output, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
 pub(super) const JOB_START: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_start",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["string", "string"], &["string", "string", "struct"]],
     help: "job_start(name[, kwargs]): the id of a new job, durable before it is returned",
@@ -37,7 +37,7 @@ pub(super) const JOB_START: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_EXEC: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_exec",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["struct", "string"], &["struct", "string", "struct"]],
     help: "job_exec(name[, kwargs]): start, wait and result in one call",
@@ -47,7 +47,7 @@ pub(super) const JOB_EXEC: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_WAIT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_wait",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["boolean", "string"], &["boolean", "string", "double"]],
     help: "job_wait(id[, timeout_s]): true once the job has ended, false after the time",
@@ -57,7 +57,7 @@ pub(super) const JOB_WAIT: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_FINISHED: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_finished",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
     help: "job_finished(id): whether the job has ended, at once",
@@ -69,7 +69,7 @@ pub(super) const JOB_FINISHED: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_RESULT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_result",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
     help: "job_result(id): the result object; result_code is 5 while the job runs",
@@ -79,7 +79,7 @@ pub(super) const JOB_RESULT: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_INFO: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_info",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
     help: "job_info(id): the record so far: stages with times, commands, who, why; in `live` the \
@@ -90,7 +90,7 @@ pub(super) const JOB_INFO: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_CANCEL: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_cancel",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id"],
     signatures: &[&["string", "string"]],
     help: "job_cancel(id): \"cancelled\", \"stopping\" or \"too_late\"",
@@ -100,7 +100,7 @@ pub(super) const JOB_CANCEL: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const JOB_FILE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_file",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["string", "string"], &["string", "string", "string"]],
     help: "job_file(id): everything that is kept of the job, as YAML; job_file(id, command): the \
@@ -118,7 +118,7 @@ async fn job_start(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let kwargs = JobCallOptions::parse(a.value_at(1))?;
-    secret_reveal::refuse_in_job_start(a.required_string(0)?, &kwargs)?;
+    secret_reveal::reject_reveal_in_job_start(a.required_string(0)?, &kwargs)?;
     if kwargs.wait_ms.is_some() {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
             .field("wait_s")
@@ -128,7 +128,7 @@ async fn job_start(
         let _waits = engine.wait_limits.acquire(caller_name(&call))?;
         let result =
             submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
-        engine.volatile.insert(&result_owner_key(&engine, &call), &result, false);
+        engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, false);
         return Ok(json!(result.result_jobid));
     }
     Ok(json!(submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?.id))
@@ -140,23 +140,24 @@ async fn job_exec(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let kwargs = JobCallOptions::parse(a.value_at(1))?;
-    let reveal = secret_reveal::requested_path(a.required_string(0)?, &kwargs)?;
+    let reveal = secret_reveal::path_to_reveal(a.required_string(0)?, &kwargs)?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
     let waits = engine.wait_limits.acquire(caller_name(&call))?;
     if kwargs.volatile {
         let result =
             submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
-        engine.volatile.insert(&result_owner_key(&engine, &call), &result, true);
+        engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, true);
         return result_to_json(result);
     }
-    let _awaits = MemberWaitCountGuard::begin(&engine.cluster);
+    let _awaits = ApplyWaiterCountGuard::begin(&engine.cluster);
     // Collect the warnings about numeric parameters before the job is submitted. Validation
     // converts numbers in lists to strings, so the job function cannot detect those numbers.
     let declaration =
         tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
             .map(|job| &job.declaration);
-    let numbers = declaration
-        .map(|job| tiebeam_core::job_call_validation::non_string_warnings(job, &kwargs.params));
+    let numbers = declaration.map(|job| {
+        tiebeam_core::job_call_validation::warn_about_non_string_values(job, &kwargs.params)
+    });
     let started = submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?;
     let until = wait.map(|wait| tokio::time::Instant::now() + wait);
     let record = match started.record {
@@ -186,7 +187,7 @@ async fn job_exec(
 }
 
 /// The log index of a job's config change, if the change is not yet marked committed.
-fn pending_change_index(engine: &Engine, id: &str) -> Option<u64> {
+fn uncommitted_change_log_index(engine: &Engine, id: &str) -> Option<u64> {
     tiebeam_executor::commit_wait::uncommitted_change_index(&engine.applied.state(), id)
 }
 
@@ -197,16 +198,16 @@ async fn wait_for_committed_result(
     call: &RpcCallContext,
     record: &JobRecord,
 ) -> ResultObject {
-    let mut answer = result_for_caller::job_result_for_user(engine, call, record);
+    let mut answer = job_result_visibility::job_result_for_user(engine, call, record);
     if record.result.result_revision.is_none() {
         return answer;
     }
-    let Some(index) = pending_change_index(engine, &record.job) else {
+    let Some(index) = uncommitted_change_log_index(engine, &record.job) else {
         // The change is already marked committed. Reload the record, which lists the nodes that did
         // not apply it in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
-            result_for_caller::job_result_for_user(engine, call, &record)
+            job_result_visibility::job_result_for_user(engine, call, &record)
         });
     };
     match engine.cluster.wait_committed(index).await {
@@ -221,7 +222,7 @@ async fn wait_for_committed_result(
 
 /// Whether the config change of an ended job is committed. Also true if the job changed nothing.
 fn is_change_committed(engine: &Engine, id: &str) -> bool {
-    pending_change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
+    uncommitted_change_log_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
 }
 
 fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
@@ -240,7 +241,7 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
 
 /// The owner key under which the results of the caller's unrecorded (volatile) reads are cached.
 /// The key distinguishes the account from a deleted account of the same name.
-fn result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
+fn volatile_result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
     let user = caller_name(call);
     let created = tiebeam_core::user_name_reuse::account_creation_revision(
         &engine.applied.state().config,
@@ -284,10 +285,10 @@ async fn job_wait(
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
     let seconds = a.seconds_or_default(1, WAIT_SECONDS.1, WAIT_SECONDS.0)?;
-    if unrecorded_read_results::is_volatile_id(id) {
+    if unrecorded_read_results::is_unrecorded_job_id(id) {
         return cached_volatile_result(&engine, &call, id).map(|_| json!(true));
     }
-    let (_, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
+    let (_, ended) = job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     if ended && is_change_committed(&engine, id) {
         return Ok(json!(true));
     }
@@ -297,7 +298,7 @@ async fn job_wait(
     if wait_for_job(&engine, &call, id, Some(limit)).await.is_none() {
         return Ok(json!(false));
     }
-    let Some(index) = pending_change_index(&engine, id) else { return Ok(json!(true)) };
+    let Some(index) = uncommitted_change_log_index(&engine, id) else { return Ok(json!(true)) };
     let committed = tokio::time::timeout_at(until, engine.cluster.wait_committed(index)).await;
     Ok(json!(matches!(committed, Ok(Some(_)))))
 }
@@ -309,7 +310,7 @@ fn cached_volatile_result(
 ) -> Result<ResultObject, RpcError> {
     engine
         .volatile
-        .find(&result_owner_key(engine, call), id)
+        .find(&volatile_result_owner_key(engine, call), id)
         .ok_or_else(|| RpcError::unknown_job_id(id))
 }
 
@@ -319,10 +320,10 @@ fn job_finished(
     a: &RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    if unrecorded_read_results::is_volatile_id(id) {
+    if unrecorded_read_results::is_unrecorded_job_id(id) {
         return cached_volatile_result(engine, call, id).map(|_| json!(true));
     }
-    let (_, ended) = result_for_caller::visible_job_record(engine, caller_name(call), id)?;
+    let (_, ended) = job_result_visibility::visible_job_record(engine, caller_name(call), id)?;
     Ok(json!(ended && is_change_committed(engine, id)))
 }
 
@@ -332,10 +333,11 @@ async fn job_result(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    if unrecorded_read_results::is_volatile_id(id) {
+    if unrecorded_read_results::is_unrecorded_job_id(id) {
         return result_to_json(cached_volatile_result(&engine, &call, id)?);
     }
-    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) =
+        job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     result_to_json(match ended && is_change_committed(&engine, id) {
         true => wait_for_committed_result(&engine, &call, &record).await,
@@ -347,8 +349,8 @@ async fn job_result(
 pub(super) fn audit_job_read(engine: &Engine, call: &RpcCallContext, record: &JobRecord) {
     let user = caller_name(call);
     let is_auditor = engine.applied.state().is_in_any_group(user, &["auditor"]);
-    if is_auditor && !engine.job_viewer(user).owns_job(&record.user, &record.job) {
-        engine.auth.audit_record_read(
+    if is_auditor && !engine.job_visibility_for_user(user).owns_job(&record.user, &record.job) {
+        engine.auth.audit_job_record_read(
             user,
             &submit::format_request_source(call.source),
             &record.job,
@@ -363,14 +365,14 @@ async fn job_info(
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
     let (mut record, ended) =
-        result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
+        job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
-    if ended && pending_change_index(&engine, id).is_some() {
+    if ended && uncommitted_change_log_index(&engine, id).is_some() {
         // The job's caller was already told that the change is committed. Wait until the job is
         // archived, so that the returned record also shows the change as committed.
         wait_for_archived_record(&engine, id).await;
-        record = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?.0;
+        record = job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?.0;
     }
     let mut info = json!(*record);
     let state = engine.applied.state();
@@ -412,11 +414,12 @@ async fn job_cancel(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) =
+        job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     let state = engine.applied.state();
     let user = caller_name(&call);
     // An auditor may read every job's record, but may not cancel other users' jobs.
-    let may_cancel = engine.job_viewer(user).owns_job(&record.user, &record.job)
+    let may_cancel = engine.job_visibility_for_user(user).owns_job(&record.user, &record.job)
         || state.can_cancel_any_job(user);
     if !may_cancel {
         engine.auth.audit_denial(user, &submit::format_request_source(call.source), "job_cancel");
@@ -457,7 +460,8 @@ async fn job_file(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) =
+        job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     if ended {
         // If the wait times out, the job's YAML file is returned without its hash chain link.

@@ -2,7 +2,7 @@
 //! caller's identity.
 
 use super::arguments::RpcArguments;
-use super::{MethodAccess, RpcMethodDeclaration};
+use super::{RpcLoginRequirement, RpcMethodDeclaration};
 use crate::auth;
 use crate::auth::bearer_token::BearerTokenClaims;
 use crate::background::membership::key_rotation;
@@ -29,7 +29,7 @@ const LOGOUTS_PER_HOUR: usize = 100;
 pub(super) const USER_LOGIN: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_login",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::Everybody,
+    right: RpcLoginRequirement::Everybody,
     arguments: &["name", "password", "ttl_s"],
     signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
     help: "user_login(name, password[, ttl_s]): {token, expires}; send it as Authorization: Bearer",
@@ -39,7 +39,7 @@ pub(super) const USER_LOGIN: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const USER_LOGOUT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_logout",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["token"],
     signatures: &[&["boolean", "string"]],
     help: "user_logout(token): ends a token of the caller before its time",
@@ -49,7 +49,7 @@ pub(super) const USER_LOGOUT: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const USER_STATE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_state",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &[],
     signatures: &[&["struct"]],
     help: "user_state(): {user, groups, via, expires} of the caller",
@@ -59,7 +59,7 @@ pub(super) const USER_STATE: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const USER_INIT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_init",
     class: RpcMethodPlacement::Master,
-    right: MethodAccess::Everybody,
+    right: RpcLoginRequirement::Everybody,
     arguments: &["name", "one_time_secret", "password"],
     signatures: &[&["boolean", "string", "string", "string"]],
     help: "user_init(name, one_time_secret, password): sets the first password of a user",

@@ -26,7 +26,7 @@ use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 pub use event_subscriptions::open_subscription;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MethodAccess {
+pub enum RpcLoginRequirement {
     /// Any user who is logged in. The method checks rights for each object.
     LoggedIn,
     /// No login is required, because the method authenticates the caller itself.
@@ -41,7 +41,7 @@ pub type MethodFn =
 pub struct RpcMethodDeclaration {
     pub name: &'static str,
     pub class: RpcMethodPlacement,
-    pub right: MethodAccess,
+    pub right: RpcLoginRequirement,
     /// The argument names, in positional order.
     pub arguments: &'static [&'static str],
     /// The XML-RPC signatures: for each overload, the result type followed by the argument types.
@@ -95,7 +95,7 @@ pub async fn dispatch_call(
         RpcError::new(ErrorCode::UnknownMethod, "there is no such method")
             .hint("system.listMethods lists the methods")
     })?;
-    if method.right == MethodAccess::LoggedIn && call.caller.is_none() {
+    if method.right == RpcLoginRequirement::LoggedIn && call.caller.is_none() {
         return Err(RpcError::new(ErrorCode::LoginRequired, "log in first"));
     }
     if method.class == RpcMethodPlacement::Master && !engine.is_master() {

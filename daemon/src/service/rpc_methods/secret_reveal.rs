@@ -4,8 +4,8 @@
 
 use super::caller_name;
 use crate::engine::Engine;
-use crate::engine::config_read_right::check_config_read;
-use crate::engine::config_secrets::open_all_secrets;
+use crate::engine::config_read_permission::authorize_config_read;
+use crate::engine::config_secrets::decrypt_secrets_in_place;
 use crate::pipeline::submit::format_request_source;
 use serde_json::Value;
 use tiebeam_core::config_tree::ConfigNode;
@@ -18,7 +18,10 @@ fn wants_secrets(job: &str, kwargs: &JobCallOptions) -> bool {
     job == "config_get" && kwargs.params.get("reveal") == Some(&Value::Bool(true))
 }
 
-pub(super) fn refuse_in_job_start(job: &str, kwargs: &JobCallOptions) -> Result<(), RpcError> {
+pub(super) fn reject_reveal_in_job_start(
+    job: &str,
+    kwargs: &JobCallOptions,
+) -> Result<(), RpcError> {
     match wants_secrets(job, kwargs) {
         true => Err(RpcError::invalid("reveal", "only job_exec returns secrets")),
         false => Ok(()),
@@ -26,7 +29,7 @@ pub(super) fn refuse_in_job_start(job: &str, kwargs: &JobCallOptions) -> Result<
 }
 
 /// The path whose secrets a call of `job_exec` asks for. Admission refuses a bad path.
-pub(super) fn requested_path(
+pub(super) fn path_to_reveal(
     job: &str,
     kwargs: &JobCallOptions,
 ) -> Result<Option<ConfigPath>, RpcError> {
@@ -45,7 +48,7 @@ pub(super) fn requested_path(
 
 /// Replaces each commitment in `shown` by the sealed secret that `current` has for it.
 /// Returns `None` if one of them has changed.
-fn restore_sealed_values(shown: &mut Value, current: Option<&ConfigNode>) -> Option<()> {
+fn replace_hashes_with_ciphertexts(shown: &mut Value, current: Option<&ConfigNode>) -> Option<()> {
     let is_commitment = |members: &serde_json::Map<String, Value>| {
         let digest = members.get("secret").and_then(Value::as_str);
         members.len() == 1 && digest.is_some_and(|digest| digest.starts_with("sha256:"))
@@ -56,7 +59,7 @@ fn restore_sealed_values(shown: &mut Value, current: Option<&ConfigNode>) -> Opt
         return Some(());
     }
     members.iter_mut().try_for_each(|(name, member)| {
-        restore_sealed_values(
+        replace_hashes_with_ciphertexts(
             member,
             current.and_then(|node| node.as_map()?.get(name)).map(|it| &**it),
         )
@@ -74,19 +77,20 @@ pub(super) async fn reveal_secrets(
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("reveal"));
     }
-    check_config_read(engine, user, path, true)?;
+    authorize_config_read(engine, user, path, true)?;
     let (at, shown) = match path.section() {
         "app" => (path.clone(), output),
         _ if path.is_root() => (path.child("app"), &mut output["app"]),
         _ => return Err(RpcError::invalid("reveal", "only secrets below `app` can be read")),
     };
     let changed = || RpcError::new(ErrorCode::Conflict, "a secret has just changed; call again");
-    restore_sealed_values(shown, state.config.get(&at).map(|node| &**node)).ok_or_else(changed)?;
+    replace_hashes_with_ciphertexts(shown, state.config.get(&at).map(|node| &**node))
+        .ok_or_else(changed)?;
     let mut opened = Vec::new();
     let lacks_key =
         || RpcError::new(ErrorCode::TooBusy, "this node has yet to fetch the cluster key");
     let sealed = shown.clone();
-    open_all_secrets(engine, shown, &mut opened).ok_or_else(lacks_key)?;
+    decrypt_secrets_in_place(engine, shown, &mut opened).ok_or_else(lacks_key)?;
     if *shown != sealed {
         engine.auth.audit_secret_read(user, &format_request_source(call.source), at.as_str()).await;
     }

@@ -2,7 +2,7 @@
 //! link. `console_value` parses the input of a form field.
 
 use super::arguments::RpcArguments;
-use super::{MethodAccess, RpcMethodDeclaration};
+use super::{RpcLoginRequirement, RpcMethodDeclaration};
 use crate::background::certificates::served_certificate;
 use crate::engine::Engine;
 use crate::engine::login_codes::LoginOrDownloadCodeGrant;
@@ -15,7 +15,7 @@ use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext, RpcMethodPlaceme
 pub(super) const CONSOLE_CODE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "console_code",
     class: RpcMethodPlacement::Here,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["struct"], &["struct", "string", "string"]],
     help: "console_code([id, command]): {code, url, fingerprint}; the code is valid once on this \
@@ -28,7 +28,7 @@ pub(super) const CONSOLE_CODE: RpcMethodDeclaration = RpcMethodDeclaration {
 pub(super) const CONSOLE_VALUE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "console_value",
     class: RpcMethodPlacement::Here,
-    right: MethodAccess::LoggedIn,
+    right: RpcLoginRequirement::LoggedIn,
     arguments: &["text", "strings"],
     signatures: &[&["struct", "string"], &["struct", "string", "array"]],
     help: "console_value(text[, strings]): {value, warnings}; reads a value as the command line \

@@ -62,7 +62,7 @@ impl RaftThread {
         let later = self.waiters.split_off(&(position.index + 1, 0));
         let gone = std::mem::replace(&mut self.waiters, later);
         fail_waiters(gone);
-        self.compaction.on_snapshot_installed(SnapshotPosition {
+        self.compaction.on_snapshot_installed(SnapshotCompactionPoint {
             index: position.index,
             record: state.chain.index,
         });

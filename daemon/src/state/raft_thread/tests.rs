@@ -74,7 +74,7 @@ impl LeaderLearnerPair {
         let knobs = RaftThreadOptions {
             tick: Duration::from_millis(100),
             floor: first.index,
-            snapshot: SnapshotPosition { index: first.index, record: 0 },
+            snapshot: SnapshotCompactionPoint { index: first.index, record: 0 },
             alone: false,
             metrics: Arc::default(),
             proposals: Arc::default(),

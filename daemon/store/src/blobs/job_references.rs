@@ -61,7 +61,7 @@ impl JobsReferencingBlob {
 
     /// The history record index up to which any job may reference the blob, even if `job_ids` does
     /// not list that job. Zero means that `job_ids` lists all referencing jobs.
-    pub fn archived_up_to(&self) -> u64 {
+    pub fn collapsed_up_to_record(&self) -> u64 {
         self.records
     }
 
@@ -71,7 +71,7 @@ impl JobsReferencingBlob {
     }
 
     /// Returns the references that are in `other` but not in `self`.
-    pub fn missing_refs(&self, other: &JobsReferencingBlob) -> JobsReferencingBlob {
+    pub fn new_refs_in(&self, other: &JobsReferencingBlob) -> JobsReferencingBlob {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
         let records = if other.records > self.records { other.records } else { 0 };
@@ -80,7 +80,7 @@ impl JobsReferencingBlob {
 
     /// Adds the references of `more` that are not yet present.
     pub fn merge(&mut self, more: JobsReferencingBlob) {
-        let more = self.missing_refs(&more);
+        let more = self.new_refs_in(&more);
         self.jobs.extend(more.jobs);
         self.records = self.records.max(more.records);
     }
@@ -111,14 +111,14 @@ mod tests {
             "\n11.1\n\n12.9\n11.1\nx\n13.\nrecords 7\nrecords 5\nrecords x\n",
         );
         assert_eq!(
-            (refs.job_ids(), refs.archived_up_to()),
+            (refs.job_ids(), refs.collapsed_up_to_record()),
             (&["11.1".into(), "12.9".into()][..], 7)
         );
         assert_eq!(JobsReferencingBlob::parse(&refs.to_text()), refs);
         assert!(JobsReferencingBlob::parse("").is_empty() && !refs.is_empty());
         let more = JobsReferencingBlob::parse("12.9\n12.10\nrecords 6");
-        assert_eq!(refs.missing_refs(&more), JobsReferencingBlob::for_job("12.10"));
-        assert_eq!(more.missing_refs(&refs), JobsReferencingBlob::parse("11.1\nrecords 7"));
+        assert_eq!(refs.new_refs_in(&more), JobsReferencingBlob::for_job("12.10"));
+        assert_eq!(more.new_refs_in(&refs), JobsReferencingBlob::parse("11.1\nrecords 7"));
         let mut all = refs.clone();
         all.merge(more);
         assert_eq!(all, JobsReferencingBlob::parse("11.1\n12.9\n12.10\nrecords 7"));

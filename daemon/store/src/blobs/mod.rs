@@ -110,18 +110,18 @@ impl BlobStore {
         self.shared.change_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn under_replicated(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn lock_under_replicated(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.shared.under_replicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a blob as under-replicated, so that it is repaired soon.
     pub fn mark_under_replicated(&self, digest: &str) {
-        self.under_replicated().insert(digest.to_owned());
+        self.lock_under_replicated().insert(digest.to_owned());
     }
 
     /// Takes the digests that were marked as under-replicated since the last call.
     pub fn take_under_replicated(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.under_replicated())
+        std::mem::take(&mut self.lock_under_replicated())
     }
 
     fn blob_path(&self, digest: &str) -> Result<PathBuf, BlobError> {
@@ -194,7 +194,7 @@ impl BlobStore {
     ///
     /// # Errors
     /// The folder cannot be read.
-    pub fn orphaned_refs(&self) -> Result<Vec<String>, BlobError> {
+    pub fn list_orphaned_refs(&self) -> Result<Vec<String>, BlobError> {
         let names = self.file_names()?;
         let marked = names.iter().filter_map(|name| name.strip_suffix(REFS_SUFFIX));
         let alone = marked.filter(|digest| is_digest(digest) && self.blob_size(digest).is_none());
@@ -237,7 +237,7 @@ impl BlobStore {
     ) -> Result<JobsReferencingBlob, BlobError> {
         let path = self.refs_path(digest)?;
         let mut all = self.read_refs(digest)?;
-        let new = all.missing_refs(refs);
+        let new = all.new_refs_in(refs);
         if new.is_empty() {
             return Ok(all);
         }
@@ -287,7 +287,12 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn import_output(&self, digest: &str, job: &str, source: &Path) -> Result<bool, BlobError> {
+    pub fn move_in_command_output(
+        &self,
+        digest: &str,
+        job: &str,
+        source: &Path,
+    ) -> Result<bool, BlobError> {
         let _lock = self.lock_changes();
         if fs::metadata(source).is_ok_and(|found| found.is_file()) {
             self.add_refs_locked(digest, &JobsReferencingBlob::for_job(job))?;
@@ -303,7 +308,7 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn remove_if_unchanged(
+    pub fn remove_if_refs_unchanged(
         &self,
         digest: &str,
         refs: &JobsReferencingBlob,
@@ -466,10 +471,10 @@ mod tests {
         assert_eq!(folded, JobsReferencingBlob::parse("13.4\nrecords 77"));
         fs::write(folder.path().join("blobs/.unfinished"), "").unwrap();
         blobs.remove_temp_files().unwrap();
-        assert!(blobs.remove_if_unchanged(&digest, &folded).unwrap());
+        assert!(blobs.remove_if_refs_unchanged(&digest, &folded).unwrap());
         assert!(blobs.file_names().unwrap().is_empty());
         assert!(
-            blobs.remove_if_unchanged(&digest, &JobsReferencingBlob::default()).is_ok(),
+            blobs.remove_if_refs_unchanged(&digest, &JobsReferencingBlob::default()).is_ok(),
             "it had gone"
         );
     }
@@ -487,9 +492,11 @@ mod tests {
                 .unwrap()
                 .is_some()
         );
-        assert!(!blobs.remove_if_unchanged(&digest, &old).unwrap());
+        assert!(!blobs.remove_if_refs_unchanged(&digest, &old).unwrap());
         assert!(blobs.blob_size(&digest).is_some());
-        assert!(blobs.remove_if_unchanged(&digest, &blobs.read_refs(&digest).unwrap()).unwrap());
+        assert!(
+            blobs.remove_if_refs_unchanged(&digest, &blobs.read_refs(&digest).unwrap()).unwrap()
+        );
         let gone =
             blobs.add_refs_if_present(&digest, &JobsReferencingBlob::for_job("11.9")).unwrap();
         assert_eq!(gone, None, "it is to be fetched");
@@ -504,7 +511,7 @@ mod tests {
         let digest = digest_of(b"x");
         // A directory blocks the rename. This leaves the same state as a crash just before it.
         fs::create_dir_all(folder.path().join(format!("blobs/{digest}/taken"))).unwrap();
-        assert!(blobs.import_output(&digest, "11.3", &own).is_err());
+        assert!(blobs.move_in_command_output(&digest, "11.3", &own).is_err());
         let mut incoming = blobs.begin_receive().unwrap();
         incoming.append(b"x").unwrap();
         assert!(
@@ -514,11 +521,17 @@ mod tests {
         );
         let refs = JobsReferencingBlob::parse("11.3\n11.4");
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
-        assert_eq!(blobs.orphaned_refs().unwrap(), std::slice::from_ref(&digest));
+        assert_eq!(blobs.list_orphaned_refs().unwrap(), std::slice::from_ref(&digest));
         fs::remove_dir_all(folder.path().join(format!("blobs/{digest}"))).unwrap();
-        assert!(blobs.import_output(&digest, "11.3", &own).unwrap() && !own.exists());
-        assert!(blobs.import_output(&digest, "11.3", &own).unwrap(), "it was moved before");
-        assert_eq!((blobs.orphaned_refs().unwrap().len(), blobs.blob_size(&digest)), (0, Some(1)));
+        assert!(blobs.move_in_command_output(&digest, "11.3", &own).unwrap() && !own.exists());
+        assert!(
+            blobs.move_in_command_output(&digest, "11.3", &own).unwrap(),
+            "it was moved before"
+        );
+        assert_eq!(
+            (blobs.list_orphaned_refs().unwrap().len(), blobs.blob_size(&digest)),
+            (0, Some(1))
+        );
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
     }
 

@@ -1,11 +1,11 @@
 //! The store for the files that State names by their SHA-256: firmware images and the files of
 //! buckets. Its directory is `<data>/images`.
 
-mod transfer_markers;
-mod verified_files;
+mod bmc_transfer_markers;
+mod digest_check_cache;
 
-pub use transfer_markers::ImageTransferMarkerKind;
-pub use verified_files::VerifiedFiles;
+pub use bmc_transfer_markers::ImageTransferMarkerKind;
+pub use digest_check_cache::FileDigestCheckCache;
 
 use crate::blobs::is_digest;
 use crate::crash_point::crash_point;
@@ -27,13 +27,13 @@ const INCOMING: &str = "incoming";
 #[derive(Debug)]
 pub struct FileStore {
     folder: PathBuf,
-    pub verified: VerifiedFiles,
+    pub verified: FileDigestCheckCache,
     /// The time since which each directory entry has been unreferenced.
     unreferenced_since: Mutex<BTreeMap<String, SystemTime>>,
 }
 
 #[derive(Debug)]
-pub struct CommitReceipt {
+pub struct FileStoreCommitReceipt {
     digest: String,
     is_new: bool,
     /// The start of the file's grace period.
@@ -51,7 +51,7 @@ impl Drop for FirmwareStagingDir {
     }
 }
 
-pub(crate) fn entries_of(folder: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+pub(crate) fn read_dir_ignoring_errors(folder: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     folder.read_dir().into_iter().flatten().flatten()
 }
 
@@ -64,12 +64,12 @@ impl FileStore {
     pub fn new(data: &Path) -> FileStore {
         FileStore {
             folder: data.join(FOLDER),
-            verified: VerifiedFiles::default(),
+            verified: FileDigestCheckCache::default(),
             unreferenced_since: Mutex::default(),
         }
     }
 
-    fn unreferenced(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
+    fn lock_unreferenced_since(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
         self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -107,40 +107,42 @@ impl FileStore {
     }
 
     /// Durably stores a received file under the SHA-256 that it has.
-    pub fn commit(&self, incoming: IncomingFile) -> io::Result<CommitReceipt> {
+    pub fn commit(&self, incoming: IncomingFile) -> io::Result<FileStoreCommitReceipt> {
         incoming.sync()?;
         crash_point("file.store.before");
         self.rename_into_store(incoming.path(), incoming.digest())
     }
 
     /// Takes a commit back, unless the file was here before or has been asked for since.
-    pub fn discard(&self, receipt: &CommitReceipt) -> io::Result<()> {
-        let unreferenced = self.unreferenced();
+    pub fn undo_commit(&self, receipt: &FileStoreCommitReceipt) -> io::Result<()> {
+        let unreferenced = self.lock_unreferenced_since();
         match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {
             true => fs::remove_file(self.file_path(&receipt.digest)?),
             false => Ok(()),
         }
     }
 
-    fn rename_into_store(&self, from: &Path, digest: String) -> io::Result<CommitReceipt> {
+    fn rename_into_store(&self, from: &Path, digest: String) -> io::Result<FileStoreCommitReceipt> {
         let to = self.file_path(&digest)?;
-        let mut unreferenced = self.unreferenced();
-        let receipt = CommitReceipt { digest, is_new: !to.exists(), time: SystemTime::now() };
+        let mut unreferenced = self.lock_unreferenced_since();
+        let receipt =
+            FileStoreCommitReceipt { digest, is_new: !to.exists(), time: SystemTime::now() };
         unreferenced.insert(receipt.digest.clone(), receipt.time);
         fs::rename(from, &to)?;
         drop(unreferenced);
-        self.verified.note_written(&to, &receipt.digest);
+        self.verified.mark_intact(&to, &receipt.digest);
         sync_folder_io(&self.folder).and(Ok(receipt))
     }
 
     /// Removes what transfers left when the last run ended. Call it before any transfer begins.
     pub fn remove_incoming_files(&self) -> io::Result<()> {
-        entries_of(&self.folder.join(INCOMING)).try_for_each(|entry| fs::remove_file(entry.path()))
+        read_dir_ignoring_errors(&self.folder.join(INCOMING))
+            .try_for_each(|entry| fs::remove_file(entry.path()))
     }
 
     /// Keeps an unreferenced file for a whole grace period, because a job is about to name it.
-    pub fn restart_grace_period(&self, digest: &str) {
-        self.unreferenced().remove(digest);
+    pub fn postpone_garbage_collection(&self, digest: &str) {
+        self.lock_unreferenced_since().remove(digest);
     }
 
     pub fn file_size(&self, digest: &str) -> Option<u64> {
@@ -152,16 +154,16 @@ impl FileStore {
         self.file_path(digest).is_ok_and(|path| self.verified.is_intact(&path, digest))
     }
 
-    fn last_hash_result(&self, digest: &str) -> Option<bool> {
-        self.verified.last_result(&self.file_path(digest).ok()?, digest)
+    fn cached_digest_match(&self, digest: &str) -> Option<bool> {
+        self.verified.cached_result(&self.file_path(digest).ok()?, digest)
     }
 
     pub fn needs_hashing(&self, digest: &str) -> bool {
-        self.file_size(digest).is_some() && self.last_hash_result(digest).is_none()
+        self.file_size(digest).is_some() && self.cached_digest_match(digest).is_none()
     }
 
     pub fn is_known_to_be_damaged(&self, digest: &str) -> bool {
-        self.last_hash_result(digest) == Some(false)
+        self.cached_digest_match(digest) == Some(false)
     }
 
     /// The absolute path of a file, if the file exists on this node and matches its digest.
@@ -187,26 +189,26 @@ impl FileStore {
     }
 
     /// Removes expired markers, and entries that have been unreferenced for `grace`.
-    pub fn remove_expired_files(
+    pub fn remove_unreferenced_files(
         &self,
         is_referenced: impl Fn(&str) -> bool,
         grace: Duration,
         now: SystemTime,
     ) -> io::Result<()> {
         let is_kept = |name: &String| {
-            [INCOMING, transfer_markers::FOLDER].contains(&&**name) || is_referenced(name)
+            [INCOMING, bmc_transfer_markers::FOLDER].contains(&&**name) || is_referenced(name)
         };
-        let names =
-            entries_of(&self.folder).filter_map(|entry| entry.file_name().into_string().ok());
+        let names = read_dir_ignoring_errors(&self.folder)
+            .filter_map(|entry| entry.file_name().into_string().ok());
         let names = Vec::from_iter(names.filter(|name| !is_kept(name)));
-        let mut unreferenced = self.unreferenced();
+        let mut unreferenced = self.lock_unreferenced_since();
         let before = std::mem::take(&mut *unreferenced);
         let since = |name: &String| before.get(name).copied().unwrap_or(now);
         unreferenced.extend(names.iter().map(|name| (name.clone(), since(name))));
         drop(unreferenced);
         for name in names {
             // The lock is held until the file is gone, so that no upload relies on it meanwhile.
-            let unreferenced = self.unreferenced();
+            let unreferenced = self.lock_unreferenced_since();
             match unreferenced.get(&name).filter(|since| is_older_than(**since, grace, now)) {
                 None => {}
                 Some(_) if is_digest(&name) => fs::remove_file(self.folder.join(name))?,
@@ -243,7 +245,7 @@ mod tests {
         for (hours, is_named, stays) in
             [(0, false, true), (5, true, true), (6, false, true), (9, false, false)]
         {
-            store.remove_expired_files(|_| is_named, 2 * HOUR, now + hours * HOUR).unwrap();
+            store.remove_unreferenced_files(|_| is_named, 2 * HOUR, now + hours * HOUR).unwrap();
             assert_eq!(store.has_intact_file(&digest), stays, "after {hours} h");
         }
     }
@@ -264,9 +266,9 @@ mod tests {
         let folder = ScratchFolder::new();
         let (store, digest) = store_with_one_file(&folder);
         let now = SystemTime::now();
-        store.remove_expired_files(|_| false, 2 * HOUR, now).unwrap();
-        store.restart_grace_period(&digest);
-        store.remove_expired_files(|_| false, 2 * HOUR, now + 3 * HOUR).unwrap();
+        store.remove_unreferenced_files(|_| false, 2 * HOUR, now).unwrap();
+        store.postpone_garbage_collection(&digest);
+        store.remove_unreferenced_files(|_| false, 2 * HOUR, now + 3 * HOUR).unwrap();
         assert!(store.has_intact_file(&digest));
     }
 }

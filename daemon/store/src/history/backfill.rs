@@ -20,14 +20,16 @@
 //! appends to other segments. A failure is reported and leaves the gap open, but does not stop the
 //! node.
 
-use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
+use super::block_format::{
+    HEADER_BYTES, HistoryBlockHeader, HistoryBlockRecord, HistoryRecordBlock, ZSTD_LEVEL,
+};
 use super::lookup::HistorySharedState;
-use super::record_transfer_format::RecordBatch;
+use super::record_transfer_format::HistoryBackfillBatch;
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path,
 };
-use super::segment_set::SegmentSet;
+use super::segment_set::HistorySegmentSet;
 use super::segment_writer::{list_folder, remove_if_exists};
 use super::write_queue::HistoryWriterCommand;
 use super::writer_thread::HistoryWriterHandle;
@@ -85,15 +87,15 @@ struct StoredBackfillBatch {
 }
 
 /// The fetched batches of one gap. They are contiguous and ordered oldest first.
-pub(super) struct FetchedGapBatches {
-    segment_set: Arc<SegmentSet>,
+pub(super) struct FetchedBackfillBatches {
+    segment_set: Arc<HistorySegmentSet>,
     segment_bytes: u64,
     batches: VecDeque<StoredBackfillBatch>,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
 impl HistoryWriterHandle {
-    fn lock_backfill(&self) -> MutexGuard<'_, FetchedGapBatches> {
+    fn lock_backfill(&self) -> MutexGuard<'_, FetchedBackfillBatches> {
         // Ignore poisoning. The files are authoritative, and a panic leaves the list in its old or
         // its new state.
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
@@ -108,7 +110,7 @@ impl HistoryWriterHandle {
     /// An I/O error.
     pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut filler = self.lock_backfill();
-        let wanted = filler.merge_batches_and_find_gap(&self.shared);
+        let wanted = filler.reconcile_and_find_gap(&self.shared);
         self.shared.metrics.collected.store(filler.fetched_records(), Relaxed);
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
@@ -119,7 +121,7 @@ impl HistoryWriterHandle {
     /// # Errors
     /// [`HistoryError::Mismatch`] if the batch fails verification, or an I/O error. Both leave the
     /// gap unchanged.
-    pub fn backfill(&self, batch: &RecordBatch) -> Result<BackfillOutcome, HistoryError> {
+    pub fn backfill(&self, batch: &HistoryBackfillBatch) -> Result<BackfillOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
         let mut filler = self.lock_backfill();
         let filled = filler.add_batch(&self.shared, batch);
@@ -136,13 +138,13 @@ impl HistoryWriterHandle {
     }
 }
 
-impl FetchedGapBatches {
+impl FetchedBackfillBatches {
     fn add_batch(
         &mut self,
         shared: &HistorySharedState,
-        batch: &RecordBatch,
+        batch: &HistoryBackfillBatch,
     ) -> Result<BackfillOutcome, HistoryError> {
-        let Some(wanted) = self.merge_batches_and_find_gap(shared)? else {
+        let Some(wanted) = self.reconcile_and_find_gap(shared)? else {
             return Ok(BackfillOutcome::NotWanted);
         };
         if batch.last_index() != wanted.to || batch.first_index() < wanted.from {
@@ -167,11 +169,11 @@ impl FetchedGapBatches {
 /// Only records with an index below `reads_below` may be pruned. If `digests_from` is not 0, pruned
 /// records from that index on must still have their content digest.
 fn verify_batch(
-    block: &RecordBlock,
+    block: &HistoryRecordBlock,
     anchor: &Hash,
     (reads_below, digests_from): (u64, u64),
 ) -> Result<(), BackfillError> {
-    let lacks_digest = |record: &StoredRecord<'_>| {
+    let lacks_digest = |record: &HistoryBlockRecord<'_>| {
         record.digest.is_none() && digests_from > 0 && record.index >= digests_from
     };
     if block.last_record_hash() != *anchor {
@@ -198,12 +200,12 @@ fn batch_file_path(folder: &Path, first: u64) -> PathBuf {
     folder.join(format!("{first:020}.part"))
 }
 
-impl FetchedGapBatches {
+impl FetchedBackfillBatches {
     /// Loads the batches that an earlier run left, and removes the unusable ones.
     pub(super) fn load_saved_batches(
-        segment_set: &Arc<SegmentSet>,
+        segment_set: &Arc<HistorySegmentSet>,
         segment_bytes: u64,
-    ) -> Result<FetchedGapBatches, HistoryError> {
+    ) -> Result<FetchedBackfillBatches, HistoryError> {
         let folder = &segment_set.folder;
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
@@ -221,7 +223,7 @@ impl FetchedGapBatches {
                 None => remove_if_exists(&path)?,
             }
         }
-        Ok(FetchedGapBatches {
+        Ok(FetchedBackfillBatches {
             segment_set: Arc::clone(segment_set),
             segment_bytes,
             batches,
@@ -241,7 +243,7 @@ impl FetchedGapBatches {
     /// Returns the part of the history's newest gap that still has to be fetched. Also turns
     /// fetched batches that completely fill a gap into a segment, and deletes batches that are no
     /// longer needed.
-    fn merge_batches_and_find_gap(
+    fn reconcile_and_find_gap(
         &mut self,
         shared: &HistorySharedState,
     ) -> Result<Option<MissingHistoryRange>, HistoryError> {
@@ -282,7 +284,7 @@ impl FetchedGapBatches {
     }
 
     /// Writes a batch to its own file, in blocks of the usual size.
-    fn write_batch(&mut self, batch: &RecordBlock) -> Result<(), HistoryError> {
+    fn write_batch(&mut self, batch: &HistoryRecordBlock) -> Result<(), HistoryError> {
         let path = batch_file_path(&self.segment_set.folder, batch.first);
         let compress = HistoryError::io("compress for", &path);
         let bytes = self.encode_blocks(batch).map_err(compress)?;
@@ -300,9 +302,9 @@ impl FetchedGapBatches {
         Ok(())
     }
 
-    fn encode_blocks(&mut self, batch: &RecordBlock) -> std::io::Result<Vec<u8>> {
+    fn encode_blocks(&mut self, batch: &HistoryRecordBlock) -> std::io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        let mut group = Vec::<StoredRecord<'_>>::new();
+        let mut group = Vec::<HistoryBlockRecord<'_>>::new();
         let mut raw = 0;
         for record in batch.records() {
             raw += record.canonical.map_or(0, <[u8]>::len);
@@ -311,7 +313,7 @@ impl FetchedGapBatches {
             if raw >= BLOCK_RAW_BYTES || last {
                 let first = group.first().map_or((batch.first, GENESIS), |k| (k.index, k.previous));
                 let records = group.iter().map(|kept| (kept.this, kept.body()));
-                let block = RecordBlock::from_records(first.0, first.1, records);
+                let block = HistoryRecordBlock::from_records(first.0, first.1, records);
                 bytes.extend(block.encode(bytes.len() as u64, &mut self.compressor)?);
                 (raw, group) = (0, Vec::new());
             }
@@ -342,8 +344,7 @@ impl FetchedGapBatches {
             sealed: None,
         };
         let segment = Arc::new(HistorySegment::new(folder, oldest.first, extent));
-        if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_blocking(&segment))
-        {
+        if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_segment(&segment)) {
             // Remove the segment, because the next attempt may start at an older record and use
             // another file name. Startup would treat the two overlapping files as corruption.
             remove_if_exists(&path)?;
@@ -373,7 +374,7 @@ impl FetchedGapBatches {
             let mut rest = bytes.as_slice();
             while let Some((header, stored)) = split_first_block(&mut rest) {
                 places.push(HistoryBlockLocation { first: header.first, offset });
-                out.write_all(&header.encode_at_offset(offset, stored))
+                out.write_all(&header.encode_for_copy(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
                 offset += header.size_on_disk();
@@ -390,12 +391,12 @@ impl FetchedGapBatches {
 
 /// Splits the first block off the front of `bytes`. Returns `None` if that block is incomplete or
 /// corrupt.
-fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
+fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(HistoryBlockHeader, &'a [u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let header = BlockHeader::parse(head)?;
+    let header = HistoryBlockHeader::parse(head)?;
     let (stored, rest) = rest.split_at_checked(header.stored_bytes as usize)?;
     *bytes = rest;
-    header.is_valid_for(stored).then_some((header, stored))
+    header.matches_payload(stored).then_some((header, stored))
 }
 
 /// Reads a written batch; `None` if it is incomplete.

@@ -28,13 +28,13 @@ pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<HistoryBackupFi
     if upto == 0 {
         return Ok(Vec::new());
     }
-    let mut firsts = segment_writer::list_segment_starts(folder)?;
+    let mut firsts = segment_writer::list_segment_first_indexes(folder)?;
     let growing = firsts.last().copied();
     firsts.retain(|first| *first <= upto);
     let mut files = Vec::new();
     for (nth, first) in firsts.iter().enumerate() {
         let path = segment_path(folder, *first);
-        let mut file = open_export_file(&path)?;
+        let mut file = open_backup_file(&path)?;
         let last = nth + 1 == firsts.len();
         if last {
             let scan = segment_scan::scan_segment(&path, *first, Some(*first) == growing)?;
@@ -44,13 +44,13 @@ pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<HistoryBackupFi
         files.push(file);
         let index = index_path(folder, *first);
         if !last && index.exists() {
-            files.push(self::open_export_file(&index)?);
+            files.push(self::open_backup_file(&index)?);
         }
     }
     Ok(files)
 }
 
-fn open_export_file(path: &Path) -> Result<HistoryBackupFile, HistoryError> {
+fn open_backup_file(path: &Path) -> Result<HistoryBackupFile, HistoryError> {
     let file = File::open(path).map_err(HistoryError::io("open", path))?;
     let bytes = file.metadata().map_err(HistoryError::io("read", path))?.len();
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -49,7 +49,7 @@ const PRUNED_WITH_DIGEST: u32 = u32::MAX - 1;
 pub(super) const RECORD_OVERHEAD: usize = 36;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct BlockHeader {
+pub(super) struct HistoryBlockHeader {
     /// Whether pruned records may have digests.
     has_digests: bool,
     pub(super) crc: u32,
@@ -61,12 +61,12 @@ pub(super) struct BlockHeader {
     pub(super) previous: Hash,
 }
 
-impl BlockHeader {
+impl HistoryBlockHeader {
     /// Parses a header. Returns `None` if the bytes are not a valid one.
-    pub(super) fn parse(bytes: &[u8; HEADER_BYTES]) -> Option<BlockHeader> {
+    pub(super) fn parse(bytes: &[u8; HEADER_BYTES]) -> Option<HistoryBlockHeader> {
         let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
         let long = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
-        let header = BlockHeader {
+        let header = HistoryBlockHeader {
             has_digests: bytes[3] == FORMATS[1],
             crc: word(4),
             first: long(8),
@@ -112,14 +112,14 @@ impl BlockHeader {
 
     /// Encodes this header for a copy of the block at `offset` in another file. The new header
     /// declares that all bytes before `offset` are durable.
-    pub(super) fn encode_at_offset(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
-        let mut header = BlockHeader { durable_to: offset, ..self.clone() };
+    pub(super) fn encode_for_copy(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
+        let mut header = HistoryBlockHeader { durable_to: offset, ..self.clone() };
         header.crc = header.checksum(stored);
         header.to_bytes()
     }
 
     /// Whether the stored bytes match the header's length and checksum.
-    pub(super) fn is_valid_for(&self, stored: &[u8]) -> bool {
+    pub(super) fn matches_payload(&self, stored: &[u8]) -> bool {
         stored.len() == self.stored_bytes as usize && self.checksum(stored) == self.crc
     }
 
@@ -136,7 +136,7 @@ impl BlockHeader {
 
 /// A decoded block.
 #[derive(Debug)]
-pub(super) struct RecordBlock {
+pub(super) struct HistoryRecordBlock {
     pub(super) first: u64,
     previous: Hash,
     raw: Vec<u8>,
@@ -146,7 +146,7 @@ pub(super) struct RecordBlock {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RecordBody<'a> {
+pub(super) enum FullOrPrunedRecord<'a> {
     /// The record's canonical JSON.
     Full(&'a [u8]),
     /// A record whose content was deleted. The content's digest remains if the record is covered by
@@ -154,24 +154,24 @@ pub(super) enum RecordBody<'a> {
     Pruned(Option<Hash>),
 }
 
-impl<'a> RecordBody<'a> {
+impl<'a> FullOrPrunedRecord<'a> {
     /// The canonical JSON, unless the record was pruned.
     pub(super) fn canonical_json(self) -> Option<&'a [u8]> {
         match self {
-            RecordBody::Full(canonical) => Some(canonical),
-            RecordBody::Pruned(_) => None,
+            FullOrPrunedRecord::Full(canonical) => Some(canonical),
+            FullOrPrunedRecord::Pruned(_) => None,
         }
     }
 }
 
-impl<'a> From<Option<&'a [u8]>> for RecordBody<'a> {
-    fn from(canonical: Option<&'a [u8]>) -> RecordBody<'a> {
-        canonical.map_or(RecordBody::Pruned(None), RecordBody::Full)
+impl<'a> From<Option<&'a [u8]>> for FullOrPrunedRecord<'a> {
+    fn from(canonical: Option<&'a [u8]>) -> FullOrPrunedRecord<'a> {
+        canonical.map_or(FullOrPrunedRecord::Pruned(None), FullOrPrunedRecord::Full)
     }
 }
 
 /// A record as it is stored in a block.
-pub(super) struct StoredRecord<'a> {
+pub(super) struct HistoryBlockRecord<'a> {
     pub(super) index: u64,
     pub(super) previous: Hash,
     pub(super) this: Hash,
@@ -181,10 +181,10 @@ pub(super) struct StoredRecord<'a> {
     pub(super) digest: Option<Hash>,
 }
 
-impl<'a> StoredRecord<'a> {
+impl<'a> HistoryBlockRecord<'a> {
     /// The record's stored form.
-    pub(super) fn body(&self) -> RecordBody<'a> {
-        self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Full)
+    pub(super) fn body(&self) -> FullOrPrunedRecord<'a> {
+        self.canonical.map_or(FullOrPrunedRecord::Pruned(self.digest), FullOrPrunedRecord::Full)
     }
 
     /// Converts to an `Archived` record. Returns `None` if the record was pruned.
@@ -203,26 +203,26 @@ impl<'a> StoredRecord<'a> {
     }
 }
 
-impl RecordBlock {
+impl HistoryRecordBlock {
     /// Builds a block from the records that follow the hash `previous`, starting at index `first`.
     /// A body of `None` means a pruned record.
-    pub(super) fn from_records<'a, B: Into<RecordBody<'a>>>(
+    pub(super) fn from_records<'a, B: Into<FullOrPrunedRecord<'a>>>(
         first: u64,
         previous: Hash,
         records: impl IntoIterator<Item = (Hash, B)>,
-    ) -> RecordBlock {
+    ) -> HistoryRecordBlock {
         let raw = Vec::new();
         let starts = Vec::new();
         let has_digests = false;
-        let mut block = RecordBlock { first, previous, raw, starts, has_digests };
+        let mut block = HistoryRecordBlock { first, previous, raw, starts, has_digests };
         for (this, body) in records {
             assert!(block.raw.len() < RAW_BYTES_MAX as usize, "a block is over its limit");
             block.starts.push(block.raw.len() as u32);
             let digest;
             let (length, rest): (u32, &[u8]) = match body.into() {
-                RecordBody::Full(canonical) => (canonical.len() as u32, canonical),
-                RecordBody::Pruned(None) => (PRUNED, &[]),
-                RecordBody::Pruned(Some(left)) => {
+                FullOrPrunedRecord::Full(canonical) => (canonical.len() as u32, canonical),
+                FullOrPrunedRecord::Pruned(None) => (PRUNED, &[]),
+                FullOrPrunedRecord::Pruned(Some(left)) => {
                     digest = left;
                     (PRUNED_WITH_DIGEST, &digest)
                 }
@@ -245,7 +245,7 @@ impl RecordBlock {
         compressor: &mut zstd::bulk::Compressor<'_>,
     ) -> std::io::Result<Vec<u8>> {
         let stored = compressor.compress(&self.raw)?;
-        let mut header = BlockHeader {
+        let mut header = HistoryBlockHeader {
             has_digests: self.has_digests,
             crc: 0,
             first: self.first,
@@ -262,8 +262,11 @@ impl RecordBlock {
     }
 
     /// Decodes a block. The error describes the corruption.
-    pub(super) fn decode(header: &BlockHeader, stored: &[u8]) -> Result<RecordBlock, &'static str> {
-        if !header.is_valid_for(stored) {
+    pub(super) fn decode(
+        header: &HistoryBlockHeader,
+        stored: &[u8],
+    ) -> Result<HistoryRecordBlock, &'static str> {
+        if !header.matches_payload(stored) {
             return Err("the checksum of a block does not match");
         }
         let raw = zstd::bulk::decompress(stored, header.raw_bytes as usize)
@@ -275,8 +278,8 @@ impl RecordBlock {
             let (_, body) = parse_record(&raw[at..]).ok_or("a record runs over its block's end")?;
             at += RECORD_OVERHEAD
                 + match body {
-                    RecordBody::Full(canonical) => canonical.len(),
-                    RecordBody::Pruned(digest) => digest.map_or(0, |digest| digest.len()),
+                    FullOrPrunedRecord::Full(canonical) => canonical.len(),
+                    FullOrPrunedRecord::Pruned(digest) => digest.map_or(0, |digest| digest.len()),
                 };
         }
         if starts.len() != header.count as usize {
@@ -285,7 +288,7 @@ impl RecordBlock {
         let first = header.first;
         let previous = header.previous;
         let has_digests = header.has_digests;
-        Ok(RecordBlock { first, previous, raw, starts, has_digests })
+        Ok(HistoryRecordBlock { first, previous, raw, starts, has_digests })
     }
 
     /// Index of the last record.
@@ -304,7 +307,7 @@ impl RecordBlock {
     }
 
     /// The record with this index, if it is in this block.
-    pub(super) fn stored_record(&self, index: u64) -> Option<StoredRecord<'_>> {
+    pub(super) fn stored_record(&self, index: u64) -> Option<HistoryBlockRecord<'_>> {
         let nth = usize::try_from(index.checked_sub(self.first)?).ok()?;
         let at =
             |nth: usize| self.raw.get(*self.starts.get(nth)? as usize..).and_then(parse_record);
@@ -313,24 +316,24 @@ impl RecordBlock {
             None => self.previous,
             Some(before) => at(before)?.0,
         };
-        let digest = if let RecordBody::Pruned(digest) = body { digest } else { None };
-        Some(StoredRecord { index, previous, this, canonical: body.canonical_json(), digest })
+        let digest = if let FullOrPrunedRecord::Pruned(digest) = body { digest } else { None };
+        Some(HistoryBlockRecord { index, previous, this, canonical: body.canonical_json(), digest })
     }
 
     /// All records, oldest first.
-    pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = StoredRecord<'_>> {
+    pub(super) fn records(&self) -> impl DoubleEndedIterator<Item = HistoryBlockRecord<'_>> {
         (self.first..=self.last_record_index()).filter_map(|index| self.stored_record(index))
     }
 }
 
 /// Parses the record at the start of these bytes into its hash and its body.
-fn parse_record(raw: &[u8]) -> Option<(Hash, RecordBody<'_>)> {
+fn parse_record(raw: &[u8]) -> Option<(Hash, FullOrPrunedRecord<'_>)> {
     let (length, rest) = raw.split_first_chunk::<4>()?;
     let (this, rest) = rest.split_first_chunk::<32>()?;
     let body = match u32::from_le_bytes(*length) {
-        PRUNED => RecordBody::Pruned(None),
-        PRUNED_WITH_DIGEST => RecordBody::Pruned(Some(*rest.first_chunk::<32>()?)),
-        length => RecordBody::Full(rest.get(..length as usize)?),
+        PRUNED => FullOrPrunedRecord::Pruned(None),
+        PRUNED_WITH_DIGEST => FullOrPrunedRecord::Pruned(Some(*rest.first_chunk::<32>()?)),
+        length => FullOrPrunedRecord::Full(rest.get(..length as usize)?),
     };
     Some((*this, body))
 }
@@ -342,12 +345,12 @@ mod tests {
     fn encoded() -> Vec<u8> {
         let records = [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None), ([3; 32], Some(b"{}"))];
         let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).unwrap();
-        RecordBlock::from_records(7, [9; 32], records).encode(5, &mut compressor).unwrap()
+        HistoryRecordBlock::from_records(7, [9; 32], records).encode(5, &mut compressor).unwrap()
     }
 
-    fn decoded(bytes: &[u8]) -> Result<RecordBlock, &'static str> {
+    fn decoded(bytes: &[u8]) -> Result<HistoryRecordBlock, &'static str> {
         let (head, stored) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or("short")?;
-        RecordBlock::decode(&BlockHeader::parse(head).ok_or("no header")?, stored)
+        HistoryRecordBlock::decode(&HistoryBlockHeader::parse(head).ok_or("no header")?, stored)
     }
 
     #[test]
@@ -365,13 +368,14 @@ mod tests {
     #[test]
     fn a_pruned_record_leaves_its_digest_in_a_block_of_the_next_format() {
         let records = [
-            ([1; 32], RecordBody::Pruned(Some([5; 32]))),
-            ([2; 32], RecordBody::Pruned(None)),
-            ([3; 32], RecordBody::Full(b"{}")),
+            ([1; 32], FullOrPrunedRecord::Pruned(Some([5; 32]))),
+            ([2; 32], FullOrPrunedRecord::Pruned(None)),
+            ([3; 32], FullOrPrunedRecord::Full(b"{}")),
         ];
         let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).unwrap();
-        let bytes =
-            RecordBlock::from_records(7, [9; 32], records).encode(5, &mut compressor).unwrap();
+        let bytes = HistoryRecordBlock::from_records(7, [9; 32], records)
+            .encode(5, &mut compressor)
+            .unwrap();
         assert!(bytes.starts_with(b"TBH2") && encoded().starts_with(b"TBH1"));
         let block = decoded(&bytes).unwrap();
         let kept: Vec<_> = block.records().map(|kept| (kept.digest, kept.canonical)).collect();
@@ -385,7 +389,7 @@ mod tests {
             let first = 1;
             let raw_bytes = 3 * RECORD_OVERHEAD as u32;
             let previous = [0; 32];
-            let header = BlockHeader {
+            let header = HistoryBlockHeader {
                 has_digests: false,
                 crc: 0,
                 first,
@@ -395,7 +399,7 @@ mod tests {
                 durable_to: 0,
                 previous,
             };
-            BlockHeader::parse(&header.to_bytes()).is_some()
+            HistoryBlockHeader::parse(&header.to_bytes()).is_some()
         };
         assert!(claims(3) && !claims(4) && !claims(u32::MAX));
     }

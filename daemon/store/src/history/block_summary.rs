@@ -68,7 +68,7 @@ impl<'a> VarintReader<'a> {
 }
 
 /// A block summary with parsed dictionaries. Its records are decoded on demand.
-pub(super) struct BlockSummary<'a> {
+pub(super) struct HistoryBlockSummary<'a> {
     pub(super) first: u64,
     pub(super) count: u64,
     /// The earliest and the latest end time among the records, in microseconds since 1970.
@@ -112,7 +112,7 @@ pub(super) fn encode_summary<'a>(
     let mut before = 0i64;
     let mut sequence = 0i64;
     for fact in facts {
-        let ended = fact.master_end_time();
+        let ended = fact.end_by_master_clock();
         times = (times.0.min(ended), times.1.max(ended));
         rows.push(encode_flags(fact));
         if let HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) =
@@ -122,7 +122,7 @@ pub(super) fn encode_summary<'a>(
             put_zigzag_varint(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
         }
-        put_varint(&mut rows, names.intern(&fact.indexed_name()));
+        put_varint(&mut rows, names.intern(&fact.job_or_event_name()));
         put_varint(&mut rows, users.intern(&fact.user.as_str()));
         put_varint(&mut rows, nodes.intern(&fact.nodes.as_slice()));
         put_zigzag_varint(&mut rows, fact.begun.wrapping_sub(before));
@@ -149,9 +149,9 @@ pub(super) fn encode_summary<'a>(
     out
 }
 
-impl<'a> BlockSummary<'a> {
+impl<'a> HistoryBlockSummary<'a> {
     /// Parses the header of a block summary.
-    pub(super) fn parse_header(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
+    pub(super) fn parse_header(bytes: &'a [u8]) -> Option<HistoryBlockSummary<'a>> {
         let mut reader = VarintReader(bytes);
         let first = reader.read_varint()?;
         let count = reader.read_varint()?;
@@ -163,7 +163,7 @@ impl<'a> BlockSummary<'a> {
         let users = reader.read_list(text)?;
         let node = |reader: &mut VarintReader<'a>| u32::try_from(reader.read_varint()?).ok();
         let nodes = reader.read_list(|reader| reader.read_list(node))?;
-        Some(BlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
+        Some(HistoryBlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
     }
 
     /// Decodes the index fields of every record, oldest first.
@@ -294,7 +294,7 @@ mod tests {
             ..HistoryRecordIndexFields::default()
         });
         let bytes = encode_summary(40, facts.iter());
-        let summary = BlockSummary::parse_header(&bytes).unwrap();
+        let summary = HistoryBlockSummary::parse_header(&bytes).unwrap();
         assert_eq!((summary.first, summary.count), (40, 10));
         assert_eq!(summary.users, ["admin", ""]);
         assert_eq!(summary.decode_rows().unwrap(), facts);
@@ -308,7 +308,7 @@ mod tests {
         }];
         let intact = encode_summary(1, facts.iter());
         for cut in 0..intact.len() {
-            let read = BlockSummary::parse_header(&intact[..cut])
+            let read = HistoryBlockSummary::parse_header(&intact[..cut])
                 .and_then(|summary| summary.decode_rows());
             assert!(read.is_none(), "{cut}");
         }

@@ -51,7 +51,7 @@ pub enum HotIndexError {
 
 /// An atomic set of row insertions and removals.
 #[derive(Clone, Debug, Default)]
-pub struct IndexBatch {
+pub struct HotIndexWriteBatch {
     /// Keys and values to put.
     pub puts: Vec<(Vec<u8>, Vec<u8>)>,
     /// Keys to remove.
@@ -68,7 +68,7 @@ pub trait HistoryKeyValueIndex: Send + Sync {
     ///
     /// # Errors
     /// Fails if the storage engine fails.
-    fn write(&self, batch: IndexBatch) -> Result<(), HotIndexError>;
+    fn write(&self, batch: HotIndexWriteBatch) -> Result<(), HotIndexError>;
 
     /// The value of a key.
     ///
@@ -164,7 +164,7 @@ fn sync_path(path: &Path) -> Result<(), HotIndexError> {
 }
 
 impl HistoryKeyValueIndex for SledHotIndex {
-    fn write(&self, batch: IndexBatch) -> Result<(), HotIndexError> {
+    fn write(&self, batch: HotIndexWriteBatch) -> Result<(), HotIndexError> {
         let mut rows = sled::Batch::default();
         batch.removes.into_iter().for_each(|key| rows.remove(key));
         batch.puts.into_iter().for_each(|(key, value)| rows.insert(key, value));
@@ -202,7 +202,7 @@ impl HistoryKeyValueIndex for SledHotIndex {
 }
 
 /// The key of the summary of the block that begins with record `first`.
-pub(super) fn summary_key(first: u64) -> Vec<u8> {
+pub(super) fn block_summary_key(first: u64) -> Vec<u8> {
     encode_key(b'b', &[&first.to_be_bytes()])
 }
 
@@ -264,7 +264,7 @@ pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
 
 /// Reconstructs a config revision number. The index row's `key` holds the number's high bits, and
 /// `low` holds its low bits.
-pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, HotIndexError> {
+pub(super) fn revision_from_row_slot(key: &[u8], low: u8) -> Result<u64, HotIndexError> {
     Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }
 

@@ -7,11 +7,12 @@
 //! segments. Only the history thread uses this module.
 
 use super::HistoryError;
-use super::block_format::RecordBlock;
-use super::block_summary::{self, BlockSummary};
+use super::block_format::HistoryRecordBlock;
+use super::block_summary::{self, HistoryBlockSummary};
 use super::hot_index::{
-    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, IndexBatch, SledHotIndex, addendum_key,
-    decode_shared_row, encode_shared_row, summary_key, trailing_u64, watermark_key,
+    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, HotIndexWriteBatch, SledHotIndex,
+    addendum_key, block_summary_key, decode_shared_row, encode_shared_row, trailing_u64,
+    watermark_key,
 };
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index_writer;
@@ -57,7 +58,7 @@ pub(super) fn open(
         }
     };
     let mut hot = OpenedHotIndex { index: Box::new(index), from, rebuild_reason: rebuilt };
-    hot.index_or_seal_backlog(segments, applied)?;
+    hot.catch_up_with_segments(segments, applied)?;
     hot.init_watermarks(segments).map_err(HistoryError::Index)?;
     hot.index.sync().map_err(HistoryError::Index)?;
     Ok(hot)
@@ -93,7 +94,7 @@ fn open_existing(
 impl OpenedHotIndex {
     /// Adds the records after index `applied` to the hot index, unless their segment is sealed. A
     /// finished segment that the hot index does not fully cover is sealed immediately instead.
-    fn index_or_seal_backlog(
+    fn catch_up_with_segments(
         &mut self,
         segments: &HistorySegmentWriter,
         applied: u64,
@@ -104,11 +105,12 @@ impl OpenedHotIndex {
             // Seal a segment now only if the hot index does not fully cover it. The background
             // thread seals the other segments later, so that they do not delay startup.
             if !is_covered {
-                seal_blocking(&segment)?;
+                seal_segment(&segment)?;
             }
         }
         let growing = segments.segment_set.segments().pop();
-        let Some(segment) = growing.filter(|segment| segment.sealed_index().is_none()) else {
+        let Some(segment) = growing.filter(|segment| segment.index_file_if_sealed().is_none())
+        else {
             return Ok(());
         };
         let file = segment.open()?;
@@ -119,7 +121,7 @@ impl OpenedHotIndex {
         for location in locations.iter().skip(after.saturating_sub(1)) {
             let block = segment.read_block(&file, *location)?;
             if block.last_record_index() > applied {
-                let fields: Vec<_> = block_index_fields(&block);
+                let fields: Vec<_> = extract_block_index_fields(&block);
                 self.index_block(&block, &fields).map_err(HistoryError::Index)?;
             }
         }
@@ -129,7 +131,7 @@ impl OpenedHotIndex {
     /// Whether the block that starts at record `first` is in the hot index. Blocks backfilled from
     /// a peer never are.
     fn is_block_indexed(&self, first: u64) -> Result<bool, HistoryError> {
-        let row = self.index.get(&summary_key(first)).map_err(HistoryError::Index)?;
+        let row = self.index.get(&block_summary_key(first)).map_err(HistoryError::Index)?;
         Ok(row.is_some() && self.from > 0 && self.from <= first)
     }
 
@@ -147,20 +149,20 @@ impl OpenedHotIndex {
             (watermark_key(APPLIED), encode_applied_watermark(head, last)),
             (watermark_key(FROM), self.from.to_be_bytes().to_vec()),
         ];
-        self.index.write(IndexBatch { puts, removes: Vec::new() })
+        self.index.write(HotIndexWriteBatch { puts, removes: Vec::new() })
     }
 
     /// Inserts the rows of one block atomically.
     pub(super) fn index_block<F: Borrow<HistoryRecordIndexFields>>(
         &mut self,
-        block: &RecordBlock,
+        block: &HistoryRecordBlock,
         fields: &[F],
     ) -> Result<(), HotIndexError> {
-        let mut batch = IndexBatch::default();
+        let mut batch = HotIndexWriteBatch::default();
         let mut shared_rows: BTreeMap<Vec<u8>, BTreeMap<u8, u64>> = BTreeMap::new();
         for (index, fields) in (block.first..).zip(fields) {
             let fields = fields.borrow();
-            for slot in row_slots(fields) {
+            for slot in job_and_revision_slots(fields) {
                 shared_rows.entry(slot.key).or_default().insert(slot.low, index);
             }
             if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
@@ -174,7 +176,7 @@ impl OpenedHotIndex {
             batch.puts.push((key, encode_shared_row(&row)));
         }
         let summary = block_summary::encode_summary(block.first, fields.iter().map(Borrow::borrow));
-        batch.puts.push((summary_key(block.first), summary));
+        batch.puts.push((block_summary_key(block.first), summary));
         batch.puts.push((
             watermark_key(APPLIED),
             encode_applied_watermark(block.last_record_hash(), block.last_record_index()),
@@ -198,15 +200,17 @@ impl OpenedHotIndex {
         if self.from > last || self.from == 0 {
             return Ok(false);
         }
-        let rows = self.index.scan(&summary_key(0), &summary_key(last), false, blocks)?;
-        let mut batch = IndexBatch::default();
+        let rows =
+            self.index.scan(&block_summary_key(0), &block_summary_key(last), false, blocks)?;
+        let mut batch = HotIndexWriteBatch::default();
         let mut shared = BTreeSet::new();
         let mut from = boundary;
         for (key, value) in &rows {
-            let summary = BlockSummary::parse_header(value).ok_or(HotIndexError::CorruptRow)?;
+            let summary =
+                HistoryBlockSummary::parse_header(value).ok_or(HotIndexError::CorruptRow)?;
             let fields = summary.decode_rows().ok_or(HotIndexError::CorruptRow)?;
             for (index, fields) in (summary.first..).zip(&fields) {
-                shared.extend(row_slots(fields).map(|shared| shared.key));
+                shared.extend(job_and_revision_slots(fields).map(|shared| shared.key));
                 if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
                     batch.removes.push(addendum_key(id, index));
                 }
@@ -234,7 +238,9 @@ impl OpenedHotIndex {
 
 /// The positions in the hot index at which a record's index is stored: one for its job id and one
 /// for its revision, if it has them. Each position is part of a row that several records share.
-fn row_slots(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
+fn job_and_revision_slots(
+    fields: &HistoryRecordIndexFields,
+) -> impl Iterator<Item = HotIndexRowSlot> {
     fields
         .job_id()
         .map(HotIndexRowSlot::for_job)
@@ -248,7 +254,9 @@ fn encode_applied_watermark(hash: Hash, index: u64) -> Vec<u8> {
 }
 
 /// The index fields of each record in a block.
-pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<HistoryRecordIndexFields> {
+pub(super) fn extract_block_index_fields(
+    block: &HistoryRecordBlock,
+) -> Vec<HistoryRecordIndexFields> {
     block
         .records()
         .map(|stored| {
@@ -260,12 +268,12 @@ pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<HistoryRecordIndexF
 }
 
 /// Seals a segment on this thread.
-pub(super) fn seal_blocking(segment: &Arc<HistorySegment>) -> Result<(), HistoryError> {
-    seal_cancellable(segment, &AtomicBool::new(false))
+pub(super) fn seal_segment(segment: &Arc<HistorySegment>) -> Result<(), HistoryError> {
+    seal_segment_cancellable(segment, &AtomicBool::new(false))
 }
 
 /// Seals a segment; ends early with an error when `stop` is set.
-pub(super) fn seal_cancellable(
+pub(super) fn seal_segment_cancellable(
     segment: &Arc<HistorySegment>,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {

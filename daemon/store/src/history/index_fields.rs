@@ -104,7 +104,7 @@ struct ParsedHistoryRecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<IndexedJobMasterNode>,
+    scheduling: Option<IndexedSchedulingFields>,
     stages: Option<JobStageTimes>,
     #[serde(default)]
     commands: Vec<IndexedCommandFields>,
@@ -118,7 +118,7 @@ struct ConfigTreeRecordFields {
 }
 
 #[derive(Deserialize)]
-struct IndexedJobMasterNode {
+struct IndexedSchedulingFields {
     master: u32,
 }
 
@@ -221,12 +221,12 @@ impl HistoryRecordIndexFields {
     }
 
     /// The time at which the job ended, by the master's clock.
-    pub fn master_end_time(&self) -> i64 {
+    pub fn end_by_master_clock(&self) -> i64 {
         self.ended.saturating_sub(self.clock_offset_us)
     }
 
     /// The name under which the record is indexed.
-    pub(super) fn indexed_name(&self) -> &str {
+    pub(super) fn job_or_event_name(&self) -> &str {
         match self.subject {
             HistoryRecordKindAndJob::Other if self.kind == Some(Kind::Read) => PRUNED,
             HistoryRecordKindAndJob::Other => &self.event,
@@ -237,7 +237,7 @@ impl HistoryRecordIndexFields {
     /// Whether the record may be an event. This is inexact because earlier versions indexed no
     /// event name.
     pub(super) fn may_be_event(&self) -> bool {
-        self.subject == HistoryRecordKindAndJob::Other && self.indexed_name() != PRUNED
+        self.subject == HistoryRecordKindAndJob::Other && self.job_or_event_name() != PRUNED
     }
 
     /// The job's id, if this is a job record.
@@ -269,7 +269,7 @@ impl HistoryRecordIndexFields {
     }
 
     /// The job's id, if this is a job record or an addendum.
-    pub fn related_job_id(&self) -> Option<JobId> {
+    pub fn job_or_addendum_id(&self) -> Option<JobId> {
         match self.subject {
             HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) => Some(id),
             HistoryRecordKindAndJob::Audit

@@ -7,21 +7,21 @@
 //! and never panics.
 
 use super::HistoryError;
-use super::backfill::FetchedGapBatches;
+use super::backfill::FetchedBackfillBatches;
 use super::hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key,
-    decode_revision, decode_shared_row, trailing_u64, watermark_key,
+    decode_shared_row, revision_from_row_slot, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
 use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::read_job_pruning::ReadJobPruneBounds;
-use super::segment_index::IndexSection;
+use super::segment_index::SegmentIndexSection;
 use super::segment_reader::HistorySegment;
-use super::segment_set::SegmentSet;
+use super::segment_set::HistorySegmentSet;
 use super::verify::{
-    HistoryDigestChainBounds, HistoryVerifyCursor, HistoryVerifyReport, verify_with_lock,
+    HistoryDigestChainBounds, HistoryVerifyCursor, HistoryVerifyReport, verify_segments_with_lock,
 };
-use super::write_queue::{HistoryWriteQueue, PendingRecord};
+use super::write_queue::{HistoryWriteQueue, QueuedHistoryRecord};
 use super::writer_thread::HistoryMetrics;
 use serde::Deserialize;
 use std::path::Path;
@@ -44,7 +44,7 @@ const LINK_BYTES: usize = 100;
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 pub(super) struct HistorySharedState {
-    pub(super) segment_set: Arc<SegmentSet>,
+    pub(super) segment_set: Arc<HistorySegmentSet>,
     pub(super) hot: RwLock<Option<OpenedHotIndex>>,
     pub(super) queue: HistoryWriteQueue,
     pub(super) metrics: HistoryMetrics,
@@ -58,12 +58,12 @@ pub(super) struct HistorySharedState {
     /// Earlier records may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
     /// The record batches that were fetched from peers to fill a gap.
-    pub(super) backfill: Mutex<FetchedGapBatches>,
+    pub(super) backfill: Mutex<FetchedBackfillBatches>,
 }
 
 /// A record with its chain link. A pruned record has only the link and possibly a digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChainedRecord {
+pub struct RecordWithChainLink {
     /// The record's position in the chain.
     pub link: ChainLink,
     /// The record's canonical JSON, or `None` if the record was pruned.
@@ -75,7 +75,7 @@ pub struct ChainedRecord {
     pub since_us: i64,
 }
 
-impl ChainedRecord {
+impl RecordWithChainLink {
     /// The record's index fields, which are partial for a pruned record.
     pub fn index_fields(&self) -> HistoryRecordIndexFields {
         self.canonical.as_ref().map_or_else(
@@ -93,7 +93,7 @@ pub struct History {
 
 /// A page of records that created revisions, newest first.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RevisionPage {
+pub struct RevisionRecordPage {
     /// The records, each with the revision that it created.
     pub records: Vec<(u64, Archived)>,
     /// The first revision of the next page, or `None` on the last page.
@@ -168,9 +168,9 @@ impl History {
             return Ok(Some(index));
         }
         let _reading = self.shared.segment_set.lock_files_shared();
-        for segment in self.shared.visible_segments().iter().rev() {
-            if let Some(sealed) = segment.verified_index()?
-                && let Some(index) = sealed.job_record_indexes(IndexSection::Jobs, id)?.pop()
+        for segment in self.shared.segments_above_floor().iter().rev() {
+            if let Some(sealed) = segment.verify_or_rebuild_index()?
+                && let Some(index) = sealed.job_record_indexes(SegmentIndexSection::Jobs, id)?.pop()
             {
                 return Ok(Some(index));
             }
@@ -210,9 +210,9 @@ impl History {
     fn sealed_addendum_indexes(&self, id: JobId) -> Result<Vec<u64>, HistoryError> {
         let _reading = self.shared.segment_set.lock_files_shared();
         let mut found = Vec::new();
-        for segment in self.shared.visible_segments() {
-            if let Some(sealed) = segment.verified_index()? {
-                found.extend(sealed.job_record_indexes(IndexSection::Addenda, id)?);
+        for segment in self.shared.segments_above_floor() {
+            if let Some(sealed) = segment.verify_or_rebuild_index()? {
+                found.extend(sealed.job_record_indexes(SegmentIndexSection::Addenda, id)?);
             }
         }
         Ok(found)
@@ -241,19 +241,19 @@ impl History {
         for (key, row) in &rows {
             let top = if *key == slot.key { slot.low } else { u8::MAX };
             if let Some((low, index)) = decode_shared_row(row).range(..=top).next_back() {
-                let found = decode_revision(key, *low).map_err(HistoryError::Index)?;
+                let found = revision_from_row_slot(key, *low).map_err(HistoryError::Index)?;
                 best = best.max(Some((found, *index)));
             }
         }
         let _reading = self.shared.segment_set.lock_files_shared();
-        for segment in self.shared.visible_segments().iter().rev() {
+        for segment in self.shared.segments_above_floor().iter().rev() {
             let can_improve =
                 |low: u64, high: u64| low <= revision && best.is_none_or(|(made, _)| high > made);
-            let is_candidate = segment.sealed_index().is_some_and(|sealed| {
+            let is_candidate = segment.index_file_if_sealed().is_some_and(|sealed| {
                 let (low, high) = sealed.footer.revisions;
                 can_improve(low, high)
             });
-            if is_candidate && let Some(sealed) = segment.verified_index()? {
+            if is_candidate && let Some(sealed) = segment.verify_or_rebuild_index()? {
                 best = best.max(sealed.revision_at_most(revision)?);
             }
         }
@@ -272,8 +272,8 @@ impl History {
         path: Option<&str>,
         since: Option<Time>,
         limit: usize,
-    ) -> Result<RevisionPage, HistoryError> {
-        let mut page = RevisionPage { records: Vec::new(), next: None };
+    ) -> Result<RevisionRecordPage, HistoryError> {
+        let mut page = RevisionRecordPage { records: Vec::new(), next: None };
         let mut below = Some(upto);
         for _ in 0..REVISIONS_SCANNED_MAX {
             let Some(upto) = below else {
@@ -291,7 +291,8 @@ impl History {
                 let is_recent = since.is_none_or(|since| {
                     HistoryRecordIndexFields::from_json(&record.canonical).ended >= since.0
                 });
-                if is_recent && path.is_none_or(|path| changes_path(&record.canonical, path)) {
+                if is_recent && path.is_none_or(|path| record_changes_path(&record.canonical, path))
+                {
                     page.records.push((revision, record));
                 }
             }
@@ -309,13 +310,13 @@ impl History {
         let mut records = Vec::new();
         let mut bytes = 0;
         let to = to.min(self.shared.newest_index().unwrap_or(0));
-        let mut index = self.skip_gap(from.max(self.shared.floor()));
+        let mut index = self.next_stored_index(from.max(self.shared.floor()));
         while index <= to && bytes < RANGE_BYTES_MAX {
             if let Some(record) = self.record(index)? {
                 bytes += record.canonical.len();
                 records.push(record);
             }
-            index = self.skip_gap(index + 1);
+            index = self.next_stored_index(index + 1);
         }
         Ok(records)
     }
@@ -326,17 +327,21 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
-    pub fn chained_records(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
+    pub fn records_with_links(
+        &self,
+        from: u64,
+        to: u64,
+    ) -> Result<Vec<RecordWithChainLink>, HistoryError> {
         let mut links = Vec::new();
         let mut bytes = 0;
         let to = to.min(self.shared.newest_index().unwrap_or(0));
-        let mut index = self.skip_gap(from.max(self.shared.floor()));
+        let mut index = self.next_stored_index(from.max(self.shared.floor()));
         while index <= to && bytes < RANGE_BYTES_MAX {
-            if let Some(linked) = self.chained_record(index)? {
+            if let Some(linked) = self.record_with_link(index)? {
                 bytes += LINK_BYTES + linked.canonical.as_ref().map_or(0, |bytes| bytes.len());
                 links.push(linked);
             }
-            index = self.skip_gap(index + 1);
+            index = self.next_stored_index(index + 1);
         }
         Ok(links)
     }
@@ -347,7 +352,7 @@ impl History {
     /// # Errors
     /// Fails on corruption or an I/O error.
     pub fn digest_chain_link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
-        let (first, mut link) = self.second_chain_start();
+        let (first, mut link) = self.digest_chain_start();
         let mut next = first;
         if first == 0 || index <= first {
             return Ok(None);
@@ -366,20 +371,21 @@ impl History {
         Ok(Some(link))
     }
 
-    fn chained_record(&self, index: u64) -> Result<Option<ChainedRecord>, HistoryError> {
+    fn record_with_link(&self, index: u64) -> Result<Option<RecordWithChainLink>, HistoryError> {
         let since = |segment: Arc<HistorySegment>| {
-            segment.sealed_index().map(|sealed| sealed.footer.times.0)
+            segment.index_file_if_sealed().map(|sealed| sealed.footer.times.0)
         };
         let since_us =
             || self.shared.segment_set.segment_for_record(index).and_then(since).unwrap_or(0);
-        if let Some(PendingRecord { record, .. }) = self.shared.queue.queued_record_at(index) {
+        if let Some(QueuedHistoryRecord { record, .. }) = self.shared.queue.queued_record_at(index)
+        {
             let link = record.link;
             let canonical = Some(record.canonical);
-            return Ok(Some(ChainedRecord { link, canonical, digest: None, since_us: 0 }));
+            return Ok(Some(RecordWithChainLink { link, canonical, digest: None, since_us: 0 }));
         }
         let block = self.shared.segment_set.block_for_record(index)?;
         Ok(block.as_ref().and_then(|block| block.stored_record(index)).map(|stored| {
-            ChainedRecord {
+            RecordWithChainLink {
                 link: stored.chain_link(),
                 canonical: stored.canonical.map(Arc::from),
                 digest: stored.digest,
@@ -389,10 +395,10 @@ impl History {
     }
 
     /// The first index at or after `index` that a segment or the queue may hold.
-    fn skip_gap(&self, index: u64) -> u64 {
+    fn next_stored_index(&self, index: u64) -> u64 {
         // Check the queue first, because a record is written to a segment before it leaves the
         // queue.
-        let pending = self.shared.queue.oldest_index_from(index);
+        let pending = self.shared.queue.first_queued_index_from(index);
         let inside = || {
             self.shared
                 .segment_set
@@ -402,14 +408,14 @@ impl History {
         if pending == Some(index) || inside() {
             return index;
         }
-        let segments = self.shared.visible_segments();
+        let segments = self.shared.segments_above_floor();
         let next = segments.iter().map(|segment| segment.first).find(|first| *first >= index);
         next.into_iter().chain(pending).min().unwrap_or(u64::MAX)
     }
 
     /// The first record of the second hash chain, which covers record digests, and the link before
     /// that record. The index is 0 if there is no such chain.
-    pub fn second_chain_start(&self) -> (u64, Hash) {
+    pub fn digest_chain_start(&self) -> (u64, Hash) {
         self.shared.reads.digest_chain_start()
     }
 
@@ -427,8 +433,8 @@ impl History {
     pub fn oldest_index(&self) -> Option<u64> {
         let floor = self.shared.floor();
         let segment =
-            self.shared.visible_segments().first().map(|segment| segment.first.max(floor));
-        segment.or_else(|| self.shared.queue.oldest_index_from(0))
+            self.shared.segments_above_floor().first().map(|segment| segment.first.max(floor));
+        segment.or_else(|| self.shared.queue.first_queued_index_from(0))
     }
 
     /// The missing records between `floor` and the newest, as inclusive ranges.
@@ -455,14 +461,16 @@ impl History {
     ) -> Result<HistoryVerifyReport, HistoryError> {
         let upto = self.shared.metrics.written.load(Ordering::Relaxed);
         let segment_set = &self.shared.segment_set;
-        verify_with_lock(&segment_set.folder, HistoryVerifyCursor::new(Some(upto), proven), || {
-            segment_set.lock_files_shared()
-        })
+        verify_segments_with_lock(
+            &segment_set.folder,
+            HistoryVerifyCursor::new(Some(upto), proven),
+            || segment_set.lock_files_shared(),
+        )
     }
 }
 
 /// Whether the record's config change touches `path`, an ancestor of it or a descendant of it.
-pub fn changes_path(canonical: &[u8], path: &str) -> bool {
+pub fn record_changes_path(canonical: &[u8], path: &str) -> bool {
     let inside = |inner: &str, outer: &str| {
         inner
             .strip_prefix(outer)

@@ -15,7 +15,7 @@ use tiebeam_proto::chain::{Hash, Head};
 impl HistorySharedState {
     /// The hash chain head to which the history last jumped, leaving a gap. Installing a snapshot
     /// causes such a jump.
-    fn last_skip_ahead_chain_head(&self) -> Option<Head> {
+    fn installed_snapshot_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -24,10 +24,10 @@ impl HistorySharedState {
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Read the head before the segments. Otherwise a segment added in between would look like a
         // gap.
-        let end = self.last_skip_ahead_chain_head().map_or(0, |head| head.index);
+        let end = self.installed_snapshot_head().map_or(0, |head| head.index);
         let mut gaps = Vec::new();
         let mut next = floor;
-        for segment in self.visible_segments() {
+        for segment in self.segments_above_floor() {
             if segment.first > next {
                 gaps.push((next, segment.first - 1));
             }
@@ -41,7 +41,7 @@ impl HistorySharedState {
 
     /// The hash that the record at the end of a gap must have.
     pub(super) fn gap_end_hash(&self, to: u64) -> Option<Hash> {
-        if let Some(head) = self.last_skip_ahead_chain_head().filter(|head| head.index == to) {
+        if let Some(head) = self.installed_snapshot_head().filter(|head| head.index == to) {
             return Some(head.hash);
         }
         let next = self
@@ -70,14 +70,14 @@ impl HistorySegmentWriter {
 impl History {
     /// The lowest index at or above `floor` from which the history is contiguous up to the newest
     /// record.
-    pub fn contiguous_start_at_or_above(&self, floor: u64) -> u64 {
+    pub fn first_index_after_gaps(&self, floor: u64) -> u64 {
         self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
     }
 
     /// The lowest index, not below the retention floor, from which the history is contiguous up to
     /// the newest record. Returns the newest index plus one if no such record is stored. Backfilled
     /// records count only once they form a segment.
-    pub fn contiguous_from(&self) -> u64 {
+    pub fn first_contiguous_index(&self) -> u64 {
         match self.shared.gaps(self.retention_floor()).last() {
             Some((_, to)) => to + 1,
             None => self.oldest_index().unwrap_or(self.newest_index() + 1),
@@ -85,7 +85,7 @@ impl History {
     }
 
     /// The last index of the contiguous range of records that starts after index `above`.
-    pub fn contiguous_to(&self, above: u64) -> u64 {
+    pub fn last_index_before_gap(&self, above: u64) -> u64 {
         // Read the newest index before the gaps. When the history skips ahead to an installed
         // snapshot, it records the gap before it raises the newest index, so this order cannot miss
         // the gap.

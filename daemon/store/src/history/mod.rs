@@ -68,19 +68,21 @@ pub mod fixture;
 mod tests;
 
 pub use backfill::{BackfillError, BackfillOutcome};
-pub use hot_index::{HistoryKeyValueIndex, HotIndexError, IndexBatch, IndexRow, SledHotIndex};
+pub use hot_index::{
+    HistoryKeyValueIndex, HotIndexError, HotIndexWriteBatch, IndexRow, SledHotIndex,
+};
 pub use index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
-pub use lookup::{ChainedRecord, History, RevisionPage, changes_path};
+pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_changes_path};
 pub use options::HistoryOptions;
-pub use record_transfer_format::{BATCH_BYTES, RecordBatch, RecordBatchError};
-pub use search::{HistorySearchIndexPage, PAGE_RECORDS_MAX, SearchPage};
-pub use search_filter::{HistoryFilter, HistoryRecordTypeFilter, HistoryRequest};
+pub use record_transfer_format::{BATCH_BYTES, BackfillBatchDecodeError, HistoryBackfillBatch};
+pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};
+pub use search_filter::{HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest};
 pub use segment_writer::HistoryOpenReport;
 pub use verify::{
     HistoryCorruption, HistoryDigestChainBounds, HistoryVerifyReport, verify_against_state,
     verify_segments,
 };
-pub use writer_thread::{HistoryMetrics, HistoryWriterHandle, RunningHistory};
+pub use writer_thread::{HistoryMetrics, HistoryWriterHandle, RunningHistoryStore};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

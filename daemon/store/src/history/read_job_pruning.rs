@@ -12,7 +12,9 @@
 //! thread.
 
 use super::HistoryError;
-use super::block_format::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
+use super::block_format::{
+    FullOrPrunedRecord, HistoryBlockRecord, HistoryRecordBlock, RECORD_OVERHEAD, ZSTD_LEVEL,
+};
 use super::index_fields::HistoryRecordIndexFields;
 use super::lookup::HistorySharedState;
 use super::segment_index::SegmentIndex;
@@ -20,7 +22,7 @@ use super::segment_index_writer::{self, sync_folder};
 use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path,
 };
-use super::segment_set::SegmentSet;
+use super::segment_set::HistorySegmentSet;
 use super::segment_writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
 use super::{BLOCK_RAW_BYTES, History, HistoryWriterHandle};
@@ -91,14 +93,14 @@ impl HistoryWriterHandle {
 
     /// Sets the first record of the second hash chain, which covers record digests, and the link
     /// before that record. From that record on, pruning retains each record's digest.
-    pub fn set_second_chain_start(&self, first: u64, begin: Hash) {
+    pub fn set_digest_chain_start(&self, first: u64, begin: Hash) {
         let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
         *proof = (first, begin);
     }
 
     /// Schedules the removal of the records of read-only jobs below `index` from sealed segments.
     /// Call this only after a snapshot whose state contains this pruning index is durable.
-    pub fn prune_below(&self, index: u64) {
+    pub fn prune_read_jobs_below(&self, index: u64) {
         self.hide_read_jobs_below(index);
         if self.shared.reads.durable_below.fetch_max(index, Relaxed) < index {
             wake_writer(&self.shared);
@@ -123,7 +125,7 @@ fn wake_writer(shared: &HistorySharedState) {
 
 impl History {
     /// The index below which records of read jobs are hidden.
-    pub fn read_job_visibility_floor(&self) -> u64 {
+    pub fn read_jobs_hidden_below(&self) -> u64 {
         self.shared.reads.hidden_below()
     }
 }
@@ -131,7 +133,7 @@ impl History {
 /// Whether the segment ends before index `below` and may hold records of read jobs.
 pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
     segment.last_index() < below
-        && segment.sealed_index().is_some_and(|sealed| sealed.footer.reads != Some(0))
+        && segment.index_file_if_sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
 
 /// Rewrites a sealed segment without its read records and replaces the original.
@@ -141,7 +143,7 @@ pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
 /// if readers never released the lock. The segment is then unchanged. If only installing the index
 /// file fails, the segment becomes unsealed and is sealed again.
 pub(super) fn prune_segment(
-    segment_set: &SegmentSet,
+    segment_set: &HistorySegmentSet,
     segment: &HistorySegment,
     digests_from: u64,
     stop: &AtomicBool,
@@ -155,7 +157,7 @@ pub(super) fn prune_segment(
     };
     let before = segment.read_lock_extent().bytes;
     let bytes = pruned.read_lock_extent().bytes;
-    drafts.swap_in(segment_set, pruned)?;
+    drafts.replace_segment_files(segment_set, pruned)?;
     tracing::info!(
         first = segment.first,
         last = segment.last_index(),
@@ -169,7 +171,7 @@ pub(super) fn prune_segment(
 /// Polls for the exclusive lock on the segment files. Returns `None` if all attempts fail or `stop`
 /// is set.
 fn wait_for_exclusive_lock<'a>(
-    segment_set: &'a SegmentSet,
+    segment_set: &'a HistorySegmentSet,
     stop: &AtomicBool,
 ) -> Option<RwLockWriteGuard<'a, ()>> {
     for _ in 0..LOCK_ATTEMPTS {
@@ -217,7 +219,7 @@ impl SegmentRewriteFiles {
         digests_from: u64,
         stop: &AtomicBool,
     ) -> Result<HistorySegment, HistoryError> {
-        let since_us = old.sealed_index().map_or(0, |sealed| sealed.footer.times.0);
+        let since_us = old.index_file_if_sealed().map_or(0, |sealed| sealed.footer.times.0);
         let written = write_pruned_copy(old, &self.segment, digests_from, stop).and_then(|()| {
             let locations = self.segment.block_locations()?;
             segment_index_writer::write_index_file(
@@ -238,7 +240,11 @@ impl SegmentRewriteFiles {
 
     /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
     /// either matches its segment or is absent.
-    fn swap_in(self, segment_set: &SegmentSet, pruned: HistorySegment) -> Result<(), HistoryError> {
+    fn replace_segment_files(
+        self,
+        segment_set: &HistorySegmentSet,
+        pruned: HistorySegment,
+    ) -> Result<(), HistoryError> {
         let index = index_path(&segment_set.folder, pruned.first);
         let aside = index.with_extension("old.tmp");
         rename(&index, &aside)?;
@@ -298,7 +304,7 @@ struct PrunedBlockBuilder {
 impl PrunedBlockBuilder {
     /// Adds a record, or only its hash if it is pruned. If `digests` is set, a newly pruned record
     /// also leaves its digest.
-    fn add(&mut self, stored: &StoredRecord<'_>, digests: bool) {
+    fn add(&mut self, stored: &HistoryBlockRecord<'_>, digests: bool) {
         if self.records.is_empty() {
             (self.first, self.previous) = (stored.index, stored.previous);
         }
@@ -322,10 +328,10 @@ impl PrunedBlockBuilder {
             return Ok(());
         }
         let records = self.records.iter().map(|(this, body)| match body {
-            Ok(canonical) => (*this, RecordBody::Full(canonical)),
-            Err(digest) => (*this, RecordBody::Pruned(*digest)),
+            Ok(canonical) => (*this, FullOrPrunedRecord::Full(canonical)),
+            Err(digest) => (*this, FullOrPrunedRecord::Pruned(*digest)),
         });
-        let block = RecordBlock::from_records(self.first, self.previous, records);
+        let block = HistoryRecordBlock::from_records(self.first, self.previous, records);
         let offset = draft.read_lock_extent().bytes;
         // Mark all earlier blocks as durable, because the file is only renamed after it is fully
         // synced.

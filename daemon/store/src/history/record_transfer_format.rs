@@ -9,7 +9,9 @@
 //! different records.
 
 use super::HistoryError;
-use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, RecordBody, ZSTD_LEVEL};
+use super::block_format::{
+    FullOrPrunedRecord, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, ZSTD_LEVEL,
+};
 use super::lookup::History;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
@@ -25,10 +27,10 @@ const VERSION: u8 = 1;
 
 /// A run of records without a gap.
 #[derive(Debug)]
-pub struct RecordBatch(pub(super) RecordBlock);
+pub struct HistoryBackfillBatch(pub(super) HistoryRecordBlock);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecordBatchError {
+pub enum BackfillBatchDecodeError {
     /// The sender has none of the records that were asked for.
     #[error("it is empty")]
     Empty,
@@ -40,25 +42,27 @@ pub enum RecordBatchError {
     Broken(&'static str),
 }
 
-impl RecordBatch {
+impl HistoryBackfillBatch {
     /// Reads a batch.
     ///
     /// # Errors
-    /// [`RecordBatchError`].
-    pub fn decode(bytes: &[u8]) -> Result<RecordBatch, RecordBatchError> {
-        let (version, block) = bytes.split_first().ok_or(RecordBatchError::Empty)?;
+    /// [`BackfillBatchDecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<HistoryBackfillBatch, BackfillBatchDecodeError> {
+        let (version, block) = bytes.split_first().ok_or(BackfillBatchDecodeError::Empty)?;
         if *version != VERSION {
-            return Err(RecordBatchError::Version(*version));
+            return Err(BackfillBatchDecodeError::Version(*version));
         }
         let (head, stored) = block
             .split_first_chunk::<HEADER_BYTES>()
-            .ok_or(RecordBatchError::Broken("it is cut off"))?;
-        let header =
-            BlockHeader::parse(head).ok_or(RecordBatchError::Broken("no block begins it"))?;
+            .ok_or(BackfillBatchDecodeError::Broken("it is cut off"))?;
+        let header = HistoryBlockHeader::parse(head)
+            .ok_or(BackfillBatchDecodeError::Broken("no block begins it"))?;
         if header.raw_bytes > BATCH_RAW_BYTES_MAX {
-            return Err(RecordBatchError::Broken("it is larger than a parcel may be"));
+            return Err(BackfillBatchDecodeError::Broken("it is larger than a parcel may be"));
         }
-        RecordBlock::decode(&header, stored).map(RecordBatch).map_err(RecordBatchError::Broken)
+        HistoryRecordBlock::decode(&header, stored)
+            .map(HistoryBackfillBatch)
+            .map_err(BackfillBatchDecodeError::Broken)
     }
 
     /// The bytes for the wire.
@@ -113,9 +117,15 @@ impl History {
             return Ok(Vec::new());
         }
         let records = newest_first.iter().rev().map(|(this, bytes, digest)| {
-            (*this, bytes.as_deref().map_or(RecordBody::Pruned(*digest), RecordBody::Full))
+            (
+                *this,
+                bytes
+                    .as_deref()
+                    .map_or(FullOrPrunedRecord::Pruned(*digest), FullOrPrunedRecord::Full),
+            )
         });
-        let batch = RecordBatch(RecordBlock::from_records(next + 1, previous, records));
+        let batch =
+            HistoryBackfillBatch(HistoryRecordBlock::from_records(next + 1, previous, records));
         batch.encode().map_err(HistoryError::io("compress from", self.folder()))
     }
 }
@@ -124,8 +134,8 @@ impl History {
 mod tests {
     use super::*;
 
-    fn batch() -> RecordBatch {
-        RecordBatch(RecordBlock::from_records(
+    fn batch() -> HistoryBackfillBatch {
+        HistoryBackfillBatch(HistoryRecordBlock::from_records(
             7,
             [9; 32],
             [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None)],
@@ -134,7 +144,7 @@ mod tests {
 
     #[test]
     fn batch_round_trip_preserves_pruned_records() {
-        let batch = RecordBatch::decode(&batch().encode().unwrap()).unwrap();
+        let batch = HistoryBackfillBatch::decode(&batch().encode().unwrap()).unwrap();
         assert_eq!((batch.first_index(), batch.last_index()), (7, 8));
         let records: Vec<_> =
             batch.0.records().map(|stored| (stored.previous[0], stored.canonical)).collect();
@@ -144,16 +154,19 @@ mod tests {
     #[test]
     fn an_incomplete_batch_is_refused() {
         let encoded = batch().encode().unwrap();
-        assert_eq!(RecordBatch::decode(&[]).unwrap_err(), RecordBatchError::Empty);
-        assert_eq!(RecordBatch::decode(&[2, 0]).unwrap_err(), RecordBatchError::Version(2));
+        assert_eq!(HistoryBackfillBatch::decode(&[]).unwrap_err(), BackfillBatchDecodeError::Empty);
+        assert_eq!(
+            HistoryBackfillBatch::decode(&[2, 0]).unwrap_err(),
+            BackfillBatchDecodeError::Version(2)
+        );
         for cut in 1..encoded.len() {
-            assert!(RecordBatch::decode(&encoded[..cut]).is_err(), "{cut}");
+            assert!(HistoryBackfillBatch::decode(&encoded[..cut]).is_err(), "{cut}");
         }
         for bit in 8..encoded.len() * 8 {
             let mut bytes = encoded.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(RecordBatch::decode(&bytes).is_err(), "bit {bit}");
+            assert!(HistoryBackfillBatch::decode(&bytes).is_err(), "bit {bit}");
         }
-        assert!(RecordBatch::decode(&[&encoded[..], &[0]].concat()).is_err());
+        assert!(HistoryBackfillBatch::decode(&[&encoded[..], &[0]].concat()).is_err());
     }
 }

@@ -14,7 +14,7 @@ use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{HistorySegment, index_path};
-use super::segment_set::SegmentSet;
+use super::segment_set::HistorySegmentSet;
 use super::segment_writer::{HistorySegmentWriter, remove_if_exists};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl HistorySegment {
     }
 }
 
-impl SegmentSet {
+impl HistorySegmentSet {
     fn total_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.total_bytes()).sum()
     }
@@ -42,7 +42,7 @@ impl HistorySegmentWriter {
     ///
     /// # Errors Fails on an I/O error. Files that were not deleted are removed after the next
     /// start.
-    pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
+    pub(super) fn delete_segments_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
         let old = |segment: &&Arc<HistorySegment>| segment.last_index() < floor;
         let count = segments.iter().take_while(old).count().min(segments.len().saturating_sub(1));
@@ -87,7 +87,7 @@ impl HistorySharedState {
     }
 
     /// The segments that readers see, oldest first.
-    pub(super) fn visible_segments(&self) -> Vec<Arc<HistorySegment>> {
+    pub(super) fn segments_above_floor(&self) -> Vec<Arc<HistorySegment>> {
         let floor = self.floor();
         let mut segments = self.segment_set.segments();
         segments.retain(|segment| segment.last_index() >= floor);
@@ -104,7 +104,7 @@ impl History {
     /// The retention floor that would shrink the history to `bytes_max` by dropping entire
     /// segments, and the chain hash that precedes the record at that floor. Returns `None` if the
     /// history is within the limit.
-    pub fn floor_for_size(&self, bytes_max: u64) -> Option<(u64, Hash)> {
+    pub fn floor_for_size_limit(&self, bytes_max: u64) -> Option<(u64, Hash)> {
         let segments = self.shared.segment_set.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.total_bytes()).sum();
         let mut floor = None;

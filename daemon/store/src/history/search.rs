@@ -8,8 +8,8 @@
 //! requests and never panics.
 
 use super::HistoryError;
-use super::block_summary::BlockSummary;
-use super::hot_index::{HotIndexError, summary_key};
+use super::block_summary::HistoryBlockSummary;
+use super::hot_index::{HotIndexError, block_summary_key};
 use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::lookup::History;
 use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
@@ -33,7 +33,7 @@ const SUMMARIES_PER_SCAN: usize = 32;
 
 /// A page of a search.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SearchPage {
+pub struct HistorySearchPage {
     /// Summaries, newest first.
     pub records: Vec<Value>,
     /// The cursor for the next page, or `None` on the last page. Even a short or empty page may be
@@ -43,7 +43,7 @@ pub struct SearchPage {
 
 /// A page of search results as index fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct HistorySearchIndexPage {
+pub struct IndexFieldsSearchPage {
     /// The indexes and index fields of the records, newest first.
     pub records: Vec<(u64, HistoryRecordIndexFields)>,
     /// The record at which the next page starts, or `None` on the last page.
@@ -81,7 +81,7 @@ impl History {
         visible_to: Option<&str>,
         cursor: Option<&str>,
         limit: usize,
-    ) -> Result<SearchPage, HistoryError> {
+    ) -> Result<HistorySearchPage, HistoryError> {
         if filter.text.is_some() {
             return Err(HistoryError::NotInThisVersion("text"));
         }
@@ -93,7 +93,7 @@ impl History {
         )?;
         let records =
             found.records.iter().map(|(index, fields)| fields.to_summary_json(*index)).collect();
-        Ok(SearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
+        Ok(HistorySearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
     }
 
     /// Like [`History::search`], but starts at record `newest` and returns index fields.
@@ -106,7 +106,7 @@ impl History {
         visible_to: Option<&str>,
         newest: u64,
         limit: usize,
-    ) -> Result<HistorySearchIndexPage, HistoryError> {
+    ) -> Result<IndexFieldsSearchPage, HistoryError> {
         let mut walk = HistorySearchState {
             filter,
             visible_to,
@@ -118,16 +118,16 @@ impl History {
             found: Vec::new(),
         };
         let ended = if filter.job.is_some() || filter.revision.is_some() {
-            self.search_by_id(&mut walk)?
+            self.search_by_job_or_revision(&mut walk)?
         } else {
             self.search_all_records(&mut walk)?
         };
         let more = ended.is_break() && walk.next > 0;
-        Ok(HistorySearchIndexPage { records: walk.found, next: more.then_some(walk.next) })
+        Ok(IndexFieldsSearchPage { records: walk.found, next: more.then_some(walk.next) })
     }
 
     /// Scans only the few records that the filter's job id or revision identifies.
-    fn search_by_id(
+    fn search_by_job_or_revision(
         &self,
         walk: &mut HistorySearchState<'_>,
     ) -> Result<SearchControlFlow, HistoryError> {
@@ -142,8 +142,8 @@ impl History {
         let wanted_job = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
             let fields = HistoryRecordIndexFields::from_json(&record.canonical);
-            if (wanted_job.is_none() || wanted_job == fields.related_job_id())
-                && walk.visit_record(record.link.index, &fields).is_break()
+            if (wanted_job.is_none() || wanted_job == fields.job_or_addendum_id())
+                && walk.collect_if_matching(record.link.index, &fields).is_break()
             {
                 return Ok(ControlFlow::Break(()));
             }
@@ -156,17 +156,17 @@ impl History {
         walk: &mut HistorySearchState<'_>,
     ) -> Result<SearchControlFlow, HistoryError> {
         for (index, fields) in self.shared.queue.index_fields_up_to(walk.next) {
-            if walk.visit_record(index, &fields).is_break() {
+            if walk.collect_if_matching(index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         let _reading = self.shared.segment_set.lock_files_shared();
-        let segments = self.shared.visible_segments();
+        let segments = self.shared.segments_above_floor();
         for segment in segments.iter().rev() {
             if segment.first > walk.next {
                 continue;
             }
-            let flow = match segment.verified_index()? {
+            let flow = match segment.verify_or_rebuild_index()? {
                 Some(sealed) => search_sealed_segment(walk, segment, &sealed)?,
                 None => self.search_unsealed_segment(walk, segment)?,
             };
@@ -184,8 +184,8 @@ impl History {
         segment: &Arc<HistorySegment>,
     ) -> Result<SearchControlFlow, HistoryError> {
         loop {
-            let from = summary_key(segment.first);
-            let to = summary_key(walk.next);
+            let from = block_summary_key(segment.first);
+            let to = block_summary_key(walk.next);
             let rows = match self
                 .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
             {
@@ -195,7 +195,7 @@ impl History {
                 rows => rows?,
             };
             for (_, bytes) in &rows {
-                if walk.visit_summary(bytes, &segment.path)?.is_break() {
+                if walk.scan_block_summary(bytes, &segment.path)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
@@ -204,7 +204,7 @@ impl History {
             }
             // If the segment was sealed during the scan, its rows may have left the hot index
             // before they were read. Continue the search in the sealed segment's own index file.
-            return match segment.verified_index()? {
+            return match segment.verify_or_rebuild_index()? {
                 Some(sealed) => search_sealed_segment(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
             };
@@ -253,7 +253,7 @@ fn search_sealed_segment(
     for run in wanted.iter().rev().filter_map(|nth| runs.get(*nth)) {
         if run.first <= walk.next {
             let bytes = sealed.read_summary(&file, run)?;
-            if walk.visit_summary(&bytes, &segment.path)?.is_break() {
+            if walk.scan_block_summary(&bytes, &segment.path)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -267,13 +267,13 @@ impl HistorySearchState<'_> {
     }
 
     /// Scans the records of a block summary that are at or below `self.next`.
-    fn visit_summary(
+    fn scan_block_summary(
         &mut self,
         bytes: &[u8],
         path: &std::path::Path,
     ) -> Result<SearchControlFlow, HistoryError> {
         let corrupt = || HistoryError::damaged(path, 0, "an outline of it does not read");
-        let summary = BlockSummary::parse_header(bytes).ok_or_else(corrupt)?;
+        let summary = HistoryBlockSummary::parse_header(bytes).ok_or_else(corrupt)?;
         self.budget = self.budget.saturating_sub(4);
         if summary.first > self.next {
             return Ok(self.check_budget());
@@ -282,7 +282,7 @@ impl HistorySearchState<'_> {
             let fields = summary.decode_rows().ok_or_else(corrupt)?;
             for (nth, fields) in fields.iter().enumerate().rev() {
                 let index = summary.first + nth as u64;
-                if index <= self.next && self.visit_record(index, fields).is_break() {
+                if index <= self.next && self.collect_if_matching(index, fields).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
@@ -296,7 +296,11 @@ impl HistorySearchState<'_> {
     }
 
     /// Adds the record to the page if it matches, and advances to the preceding record.
-    fn visit_record(&mut self, index: u64, fields: &HistoryRecordIndexFields) -> SearchControlFlow {
+    fn collect_if_matching(
+        &mut self,
+        index: u64,
+        fields: &HistoryRecordIndexFields,
+    ) -> SearchControlFlow {
         if index > self.next {
             return ControlFlow::Continue(());
         }

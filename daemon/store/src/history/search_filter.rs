@@ -1,7 +1,7 @@
 //! The filter of a history search, and the code that matches the filter against index fields and
 //! block summaries.
 
-use super::block_summary::BlockSummary;
+use super::block_summary::HistoryBlockSummary;
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::search::PAGE_RECORDS_MAX;
 use super::segment_index_writer::encode_term;
@@ -39,13 +39,13 @@ impl HistoryRecordTypeFilter {
             }
             (HistoryRecordTypeFilter::Changes, _) => facts.revision.is_some(),
             (HistoryRecordTypeFilter::Events(words), _) => {
-                facts.may_be_event() && may_match_event(words, facts.indexed_name())
+                facts.may_be_event() && may_match_event_name(words, facts.job_or_event_name())
             }
         }
     }
 }
 
-fn may_match_event(words: &[&str], word: &str) -> bool {
+fn may_match_event_name(words: &[&str], word: &str) -> bool {
     word.is_empty() || words.contains(&word)
 }
 
@@ -95,7 +95,7 @@ pub struct HistoryFilter {
 
 /// The arguments of `job_history`: a filter, a cursor and a page size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistoryRequest {
+pub struct HistorySearchRequest {
     pub filter: HistoryFilter,
     /// The cursor from the previous page.
     pub cursor: Option<String>,
@@ -103,14 +103,15 @@ pub struct HistoryRequest {
     pub limit: usize,
 }
 
-impl HistoryRequest {
+impl HistorySearchRequest {
     /// Reads the argument of `job_history`: an object, or nothing.
     ///
     /// # Errors
     /// `invalid_arguments` with the offending key. The key `text` is reported as unsupported in
     /// this version.
-    pub fn from_json(argument: &Value) -> Result<HistoryRequest, RpcError> {
-        let mut request = HistoryRequest { limit: DEFAULT_PAGE_SIZE, ..HistoryRequest::default() };
+    pub fn from_json(argument: &Value) -> Result<HistorySearchRequest, RpcError> {
+        let mut request =
+            HistorySearchRequest { limit: DEFAULT_PAGE_SIZE, ..HistorySearchRequest::default() };
         let filter = match argument {
             Value::Null => return Ok(request),
             Value::Object(filter) => filter,
@@ -213,8 +214,8 @@ impl HistoryFilter {
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
             && self.stage.is_none_or(|stage| facts.job_stage() == Some(stage))
-            && self.since.is_none_or(|since| facts.master_end_time() >= since.0)
-            && self.until.is_none_or(|until| facts.master_end_time() <= until.0)
+            && self.since.is_none_or(|since| facts.end_by_master_clock() >= since.0)
+            && self.until.is_none_or(|until| facts.end_by_master_clock() <= until.0)
             && self.revision.is_none_or(|revision| facts.revision == Some(revision))
     }
 
@@ -225,13 +226,13 @@ impl HistoryFilter {
 
     pub(super) fn may_match_block(
         &self,
-        summary: &BlockSummary<'_>,
+        summary: &HistoryBlockSummary<'_>,
         visible_to: Option<&str>,
     ) -> bool {
         let user = |user: &str| summary.users.contains(&user);
         let has_events = match self.subjects {
             HistoryRecordTypeFilter::Events(words) => {
-                summary.names.iter().any(|word| may_match_event(words, word))
+                summary.names.iter().any(|word| may_match_event_name(words, word))
             }
             _ => true,
         };

@@ -32,7 +32,7 @@ pub(super) const SECTIONS: usize = 7;
 
 /// The sections of an index file, in file order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum IndexSection {
+pub(super) enum SegmentIndexSection {
     /// The block summaries, one after the other.
     Summaries,
     /// One row per block summary: its first record, offset, length and record count.
@@ -50,14 +50,14 @@ pub(super) enum IndexSection {
     Revisions,
 }
 
-impl IndexSection {
+impl SegmentIndexSection {
     /// The size of a row, or 1 for a section without fixed-size rows.
     pub(super) const fn row_bytes(self) -> usize {
         match self {
-            IndexSection::Summaries | IndexSection::Terms => 1,
-            IndexSection::Runs => 24,
-            IndexSection::Locations | IndexSection::Revisions => 16,
-            IndexSection::Jobs | IndexSection::Addenda => 20,
+            SegmentIndexSection::Summaries | SegmentIndexSection::Terms => 1,
+            SegmentIndexSection::Runs => 24,
+            SegmentIndexSection::Locations | SegmentIndexSection::Revisions => 16,
+            SegmentIndexSection::Jobs | SegmentIndexSection::Addenda => 20,
         }
     }
 }
@@ -71,7 +71,7 @@ pub(super) struct HistoryIndexSectionSpan {
 
 /// The footer of an index file, which stays in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct IndexFooter {
+pub(super) struct SegmentIndexFooter {
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) segment_bytes: u64,
@@ -88,7 +88,7 @@ pub(super) struct IndexFooter {
     pub(super) spans: [HistoryIndexSectionSpan; SECTIONS],
 }
 
-impl IndexFooter {
+impl SegmentIndexFooter {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FOOTER_BYTES);
         let numbers = [
@@ -116,14 +116,14 @@ impl IndexFooter {
         bytes
     }
 
-    fn decode(bytes: &[u8; FOOTER_BYTES]) -> Option<IndexFooter> {
+    fn decode(bytes: &[u8; FOOTER_BYTES]) -> Option<SegmentIndexFooter> {
         let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
         let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
         let body = FOOTER_BYTES - 8;
         if !bytes.ends_with(MAGIC) || u32_at(body) != crc32c::crc32c(&bytes[..body]) {
             return None;
         }
-        Some(IndexFooter {
+        Some(SegmentIndexFooter {
             first: u64_at(0),
             last: u64_at(8),
             segment_bytes: u64_at(16),
@@ -149,7 +149,7 @@ impl IndexFooter {
 #[derive(Debug)]
 pub(super) struct SegmentIndex {
     path: PathBuf,
-    pub(super) footer: IndexFooter,
+    pub(super) footer: SegmentIndexFooter,
     /// Whether the checksums of all sections have been verified.
     verified: AtomicBool,
 }
@@ -178,8 +178,8 @@ impl SegmentIndex {
         };
         let mut bytes = [0; FOOTER_BYTES];
         file.read_exact_at(&mut bytes, at).map_err(HistoryError::io("read", path))?;
-        let footer =
-            IndexFooter::decode(&bytes).filter(|footer| footer.segment_bytes == segment_bytes);
+        let footer = SegmentIndexFooter::decode(&bytes)
+            .filter(|footer| footer.segment_bytes == segment_bytes);
         let verified = AtomicBool::new(false);
         Ok(footer.map(|footer| SegmentIndex { path: path.to_owned(), footer, verified }))
     }
@@ -223,18 +223,18 @@ impl SegmentIndex {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn section_span(&self, section: IndexSection) -> HistoryIndexSectionSpan {
+    fn section_span(&self, section: SegmentIndexSection) -> HistoryIndexSectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
-    fn row_count(&self, section: IndexSection) -> u64 {
+    fn row_count(&self, section: SegmentIndexSection) -> u64 {
         self.section_span(section).bytes / section.row_bytes() as u64
     }
 
     fn read_row<const N: usize>(
         &self,
         file: &File,
-        section: IndexSection,
+        section: SegmentIndexSection,
         nth: u64,
     ) -> Result<[u8; N], HistoryError> {
         let mut row = [0; N];
@@ -247,7 +247,7 @@ impl SegmentIndex {
     fn count_rows_up_to_key<const N: usize>(
         &self,
         file: &File,
-        section: IndexSection,
+        section: SegmentIndexSection,
         key: &[u8],
     ) -> Result<u64, HistoryError> {
         let mut low = 0;
@@ -263,7 +263,7 @@ impl SegmentIndex {
         Ok(low)
     }
 
-    fn read_section(&self, section: IndexSection) -> Result<Vec<u8>, HistoryError> {
+    fn read_section(&self, section: SegmentIndexSection) -> Result<Vec<u8>, HistoryError> {
         let span = self.section_span(section);
         let mut bytes = vec![0; span.bytes as usize];
         self.open_file()?
@@ -278,11 +278,14 @@ impl SegmentIndex {
         index: u64,
     ) -> Result<Option<HistoryBlockLocation>, HistoryError> {
         let file = self.open_file()?;
-        let after =
-            self.count_rows_up_to_key::<16>(&file, IndexSection::Locations, &index.to_be_bytes())?;
+        let after = self.count_rows_up_to_key::<16>(
+            &file,
+            SegmentIndexSection::Locations,
+            &index.to_be_bytes(),
+        )?;
         let row = after
             .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, IndexSection::Locations, nth));
+            .map(|nth| self.read_row::<16>(&file, SegmentIndexSection::Locations, nth));
         Ok(row
             .transpose()?
             .map(|row| HistoryBlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
@@ -290,7 +293,7 @@ impl SegmentIndex {
 
     /// The locations of all blocks, oldest first.
     pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
-        let bytes = self.read_section(IndexSection::Locations)?;
+        let bytes = self.read_section(SegmentIndexSection::Locations)?;
         let place =
             |row: &[u8]| HistoryBlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
         Ok(bytes.chunks_exact(16).map(place).collect())
@@ -299,7 +302,7 @@ impl SegmentIndex {
     /// The record indexes for job `id` in the jobs section or the addenda section, oldest first.
     pub(super) fn job_record_indexes(
         &self,
-        section: IndexSection,
+        section: SegmentIndexSection,
         id: JobId,
     ) -> Result<Vec<u64>, HistoryError> {
         let (low, high) = self.footer.sequences;
@@ -334,18 +337,18 @@ impl SegmentIndex {
         let file = self.open_file()?;
         let after = self.count_rows_up_to_key::<16>(
             &file,
-            IndexSection::Revisions,
+            SegmentIndexSection::Revisions,
             &revision.to_be_bytes(),
         )?;
         let row = after
             .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, IndexSection::Revisions, nth));
+            .map(|nth| self.read_row::<16>(&file, SegmentIndexSection::Revisions, nth));
         Ok(row.transpose()?.map(|row| (u64_at(&row, 0), u64_at(&row, 8))))
     }
 
     /// Reads the terms section, so that the caller can look up several terms in it.
     pub(super) fn read_search_terms_section(&self) -> Result<Vec<u8>, HistoryError> {
-        self.read_section(IndexSection::Terms)
+        self.read_section(SegmentIndexSection::Terms)
     }
 
     /// Reads the locations of the index file's summaries, oldest first. Each summary covers one
@@ -353,7 +356,7 @@ impl SegmentIndex {
     pub(super) fn read_summary_locations(
         &self,
     ) -> Result<Vec<HistoryBlockSummaryLocation>, HistoryError> {
-        let bytes = self.read_section(IndexSection::Runs)?;
+        let bytes = self.read_section(SegmentIndexSection::Runs)?;
         let run = |row: &[u8]| HistoryBlockSummaryLocation {
             first: u64_at(row, 0),
             offset: u64_at(row, 8),
@@ -371,7 +374,7 @@ impl SegmentIndex {
         let mut bytes = vec![0; run.bytes as usize];
         file.read_exact_at(
             &mut bytes,
-            self.section_span(IndexSection::Summaries).offset + run.offset,
+            self.section_span(SegmentIndexSection::Summaries).offset + run.offset,
         )
         .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
@@ -397,13 +400,13 @@ pub(super) fn record_runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
         (reader.read_length_prefixed(), reader.read_length_prefixed())
     {
         if key == term {
-            return decode_run_number_deltas(packed);
+            return decode_posting_list(packed);
         }
     }
     Vec::new()
 }
 
-fn decode_run_number_deltas(packed: &[u8]) -> Vec<usize> {
+fn decode_posting_list(packed: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(packed);
     let mut runs = Vec::new();
     let mut at = 0;

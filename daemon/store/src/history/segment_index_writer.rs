@@ -8,7 +8,7 @@ use super::HistoryError;
 use super::block_summary;
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index::{
-    HistoryIndexSectionSpan, IndexFooter, IndexSection, SECTIONS, SegmentIndex,
+    HistoryIndexSectionSpan, SECTIONS, SegmentIndex, SegmentIndexFooter, SegmentIndexSection,
 };
 use super::segment_reader::{HistoryBlockLocation, HistorySegment, index_path};
 use crate::durable_file;
@@ -86,14 +86,12 @@ fn write_sections(
     };
     let mut tables =
         HistorySegmentIndexBuilder { newest_us: since_us, ..HistorySegmentIndexBuilder::default() };
-    write_record_group_summaries(segment, locations, stop, &mut tables, &mut |outline| {
-        out.put(outline)
-    })?;
+    write_block_summaries(segment, locations, stop, &mut tables, &mut |outline| out.put(outline))?;
     let put = |out: &mut HistoryIndexFileWriter, bytes: &[u8]| {
         out.put(bytes).map_err(HistoryError::io("write", draft))
     };
     let mut spans = [HistoryIndexSectionSpan::default(); SECTIONS];
-    spans[IndexSection::Summaries as usize] = out.end_section();
+    spans[SegmentIndexSection::Summaries as usize] = out.end_section();
     for (section, bytes) in tables.encode_sections(locations) {
         put(&mut out, &bytes)?;
         spans[section as usize] = out.end_section();
@@ -146,7 +144,7 @@ struct HistorySegmentIndexBuilder {
     newest_us: i64,
 }
 
-fn write_record_group_summaries(
+fn write_block_summaries(
     segment: &HistorySegment,
     locations: &[HistoryBlockLocation],
     stop: &AtomicBool,
@@ -201,7 +199,7 @@ impl HistorySegmentIndexBuilder {
                 | HistoryRecordKindAndJob::Other => {}
             }
             self.revisions.extend(fields.revision.map(|revision| (revision, index)));
-            let ended = fields.master_end_time();
+            let ended = fields.end_by_master_clock();
             let (low, high) = self.times.unwrap_or((ended, ended));
             self.times = Some((low.min(ended), high.max(ended)));
             for term in search_terms(fields) {
@@ -230,7 +228,7 @@ impl HistorySegmentIndexBuilder {
     fn encode_sections(
         &mut self,
         locations: &[HistoryBlockLocation],
-    ) -> [(IndexSection, Vec<u8>); SECTIONS - 1] {
+    ) -> [(SegmentIndexSection, Vec<u8>); SECTIONS - 1] {
         let place = |place: &HistoryBlockLocation| {
             [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
         };
@@ -242,12 +240,12 @@ impl HistorySegmentIndexBuilder {
         self.revisions.sort_unstable();
         let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
         [
-            (IndexSection::Runs, std::mem::take(&mut self.runs)),
-            (IndexSection::Locations, locations.iter().flat_map(place).collect()),
-            (IndexSection::Terms, terms),
-            (IndexSection::Jobs, encode_job_rows(&mut self.jobs)),
-            (IndexSection::Addenda, encode_job_rows(&mut self.addenda)),
-            (IndexSection::Revisions, self.revisions.iter().flat_map(pair).collect()),
+            (SegmentIndexSection::Runs, std::mem::take(&mut self.runs)),
+            (SegmentIndexSection::Locations, locations.iter().flat_map(place).collect()),
+            (SegmentIndexSection::Terms, terms),
+            (SegmentIndexSection::Jobs, encode_job_rows(&mut self.jobs)),
+            (SegmentIndexSection::Addenda, encode_job_rows(&mut self.addenda)),
+            (SegmentIndexSection::Revisions, self.revisions.iter().flat_map(pair).collect()),
         ]
     }
 
@@ -255,12 +253,12 @@ impl HistorySegmentIndexBuilder {
         &self,
         segment: &HistorySegment,
         spans: [HistoryIndexSectionSpan; SECTIONS],
-    ) -> IndexFooter {
+    ) -> SegmentIndexFooter {
         let extent = segment.read_lock_extent();
         let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
         let first = self.revisions.first();
         let last = self.revisions.last();
-        IndexFooter {
+        SegmentIndexFooter {
             first: segment.first,
             last: extent.last,
             segment_bytes: extent.bytes,
@@ -277,7 +275,7 @@ impl HistorySegmentIndexBuilder {
 
 fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
     jobs.sort_unstable();
-    let mut rows = Vec::with_capacity(jobs.len() * IndexSection::Jobs.row_bytes());
+    let mut rows = Vec::with_capacity(jobs.len() * SegmentIndexSection::Jobs.row_bytes());
     for (node, sequence, index) in jobs.iter() {
         rows.extend_from_slice(&node.to_be_bytes());
         rows.extend_from_slice(&sequence.to_be_bytes());

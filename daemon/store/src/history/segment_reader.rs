@@ -4,7 +4,7 @@
 //! blocks. Reads use `pread` and need no lock against the writer, because a block enters the block
 //! table only after it is completely written. The writer is [`super::append`].
 
-use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock};
+use super::block_format::{HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock};
 use super::segment_index::SegmentIndex;
 use super::{HistoryError, segment_index_writer, segment_scan};
 use std::fs::File;
@@ -89,7 +89,7 @@ impl HistorySegment {
     }
 
     /// The index file, if the segment is sealed.
-    pub(super) fn sealed_index(&self) -> Option<Arc<SegmentIndex>> {
+    pub(super) fn index_file_if_sealed(&self) -> Option<Arc<SegmentIndex>> {
         self.read_lock_extent().sealed.clone()
     }
 
@@ -113,12 +113,12 @@ impl HistorySegment {
                 return Ok(after.checked_sub(1).and_then(|at| extent.locations.get(at)).copied());
             }
         }
-        self.verified_index()?.map_or(Ok(None), |sealed| sealed.block_location(index))
+        self.verify_or_rebuild_index()?.map_or(Ok(None), |sealed| sealed.block_location(index))
     }
 
     /// The locations of all blocks, oldest first.
     pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
-        match self.verified_index()? {
+        match self.verify_or_rebuild_index()? {
             Some(sealed) => sealed.block_locations(),
             None => Ok(self.read_lock_extent().locations.clone()),
         }
@@ -129,7 +129,7 @@ impl HistorySegment {
         &self,
         file: &File,
         location: HistoryBlockLocation,
-    ) -> Result<RecordBlock, HistoryError> {
+    ) -> Result<HistoryRecordBlock, HistoryError> {
         let header = self.read_header(file, location.offset)?;
         if header.first != location.first {
             return Err(HistoryError::damaged(
@@ -141,23 +141,25 @@ impl HistorySegment {
         let mut stored = vec![0; header.stored_bytes as usize];
         file.read_exact_at(&mut stored, location.offset + HEADER_BYTES as u64)
             .map_err(HistoryError::io("read", &self.path))?;
-        RecordBlock::decode(&header, &stored)
+        HistoryRecordBlock::decode(&header, &stored)
             .map_err(|what| HistoryError::damaged(&self.path, location.offset, what))
     }
 
-    fn read_header(&self, file: &File, offset: u64) -> Result<BlockHeader, HistoryError> {
+    fn read_header(&self, file: &File, offset: u64) -> Result<HistoryBlockHeader, HistoryError> {
         let mut bytes = [0; HEADER_BYTES];
         file.read_exact_at(&mut bytes, offset).map_err(HistoryError::io("read", &self.path))?;
         let left = self.read_lock_extent().bytes.saturating_sub(offset);
-        BlockHeader::parse(&bytes)
+        HistoryBlockHeader::parse(&bytes)
             .filter(|header| header.size_on_disk() <= left)
             .ok_or_else(|| HistoryError::damaged(&self.path, offset, "no block begins here"))
     }
 
     /// The index file, if the segment is sealed. Its checksums are verified on first use, and a
     /// corrupt file is rebuilt from the segment.
-    pub(super) fn verified_index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
-        let Some(sealed) = self.sealed_index() else {
+    pub(super) fn verify_or_rebuild_index(
+        &self,
+    ) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
+        let Some(sealed) = self.index_file_if_sealed() else {
             return Ok(None);
         };
         if sealed.verify_checksums().is_ok() {
@@ -174,7 +176,7 @@ impl HistorySegment {
 
     /// Reopens a sealed segment for appending by loading its block table into memory.
     pub(super) fn unseal(&self) -> Result<(), HistoryError> {
-        if self.sealed_index().is_some() {
+        if self.index_file_if_sealed().is_some() {
             let scan = segment_scan::scan_segment(&self.path, self.first, false)?;
             self.update_extent(|extent| {
                 extent.locations = scan.locations;

@@ -6,7 +6,7 @@
 //! durable, and the tail is truncated. This runs when the history is opened.
 
 use super::HistoryError;
-use super::block_format::{BlockHeader, FORMATS, HEADER_BYTES, MAGIC, RecordBlock};
+use super::block_format::{FORMATS, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, MAGIC};
 use super::segment_reader::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -65,12 +65,12 @@ pub(super) fn scan_segment(
         let Some((header, stored)) = window.read_valid_block(at)? else {
             return Err(HistoryError::damaged(path, at, "the block is another one now"));
         };
-        let block = RecordBlock::decode(&header, stored);
+        let block = HistoryRecordBlock::decode(&header, stored);
         scan.head = block.map_err(|what| HistoryError::damaged(path, at, what))?.last_record_hash();
     }
     scan.torn = length - scan.bytes;
     if scan.torn > 0 {
-        ensure_torn_tail(&mut window, scan.bytes, tail)?;
+        reject_unless_torn_tail(&mut window, scan.bytes, tail)?;
     }
     Ok(scan)
 }
@@ -120,19 +120,19 @@ impl<'a> ChunkedFileReader<'a> {
     fn read_valid_block(
         &mut self,
         offset: u64,
-    ) -> Result<Option<(BlockHeader, &[u8])>, HistoryError> {
+    ) -> Result<Option<(HistoryBlockHeader, &[u8])>, HistoryError> {
         let head = self.read(offset, HEADER_BYTES)?.and_then(|bytes| bytes.first_chunk());
-        let Some(header) = head.and_then(BlockHeader::parse) else {
+        let Some(header) = head.and_then(HistoryBlockHeader::parse) else {
             return Ok(None);
         };
         let stored = self.read(offset + HEADER_BYTES as u64, header.stored_bytes as usize)?;
-        Ok(stored.filter(|stored| header.is_valid_for(stored)).map(|stored| (header, stored)))
+        Ok(stored.filter(|stored| header.matches_payload(stored)).map(|stored| (header, stored)))
     }
 }
 
 /// Checks the bytes after the last valid block. Fails if they are corruption rather than a torn
 /// tail.
-fn ensure_torn_tail(
+fn reject_unless_torn_tail(
     window: &mut ChunkedFileReader,
     from: u64,
     tail: bool,

@@ -5,7 +5,7 @@
 //! writer inserts, and the most recently read blocks. Any thread may read.
 
 use super::HistoryError;
-use super::block_format::RecordBlock;
+use super::block_format::HistoryRecordBlock;
 use super::segment_reader::HistorySegment;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -17,22 +17,22 @@ const CACHE_BYTES: usize = 2 << 20;
 
 /// All segments of one history folder.
 #[derive(Debug)]
-pub(super) struct SegmentSet {
+pub(super) struct HistorySegmentSet {
     pub(super) folder: PathBuf,
     segments: RwLock<Vec<Arc<HistorySegment>>>,
     /// Most recently used first.
-    cache: Mutex<VecDeque<Arc<RecordBlock>>>,
+    cache: Mutex<VecDeque<Arc<HistoryRecordBlock>>>,
     /// Guards the files of sealed segments. Reading the files takes the read lock, and replacing
     /// them takes the write lock.
     files: RwLock<()>,
 }
 
-impl SegmentSet {
+impl HistorySegmentSet {
     /// Creates a set from segments that are sorted oldest first.
-    pub(super) fn new(folder: PathBuf, segments: Vec<Arc<HistorySegment>>) -> SegmentSet {
+    pub(super) fn new(folder: PathBuf, segments: Vec<Arc<HistorySegment>>) -> HistorySegmentSet {
         let segments = RwLock::new(segments);
         let cache = Mutex::default();
-        SegmentSet { folder, segments, cache, files: RwLock::new(()) }
+        HistorySegmentSet { folder, segments, cache, files: RwLock::new(()) }
     }
 
     /// Takes the shared lock that prevents the files of sealed segments from being replaced. Take
@@ -79,7 +79,7 @@ impl SegmentSet {
     pub(super) fn block_for_record(
         &self,
         index: u64,
-    ) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
+    ) -> Result<Option<Arc<HistoryRecordBlock>>, HistoryError> {
         if let Some(block) = self.cached_block(index) {
             return Ok(Some(block));
         }
@@ -100,7 +100,7 @@ impl SegmentSet {
         &self,
         segment: &HistorySegment,
         index: u64,
-    ) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
+    ) -> Result<Option<Arc<HistoryRecordBlock>>, HistoryError> {
         let Some(location) = segment.block_location(index)? else {
             return Ok(None);
         };
@@ -120,7 +120,7 @@ impl SegmentSet {
         Ok(block.and_then(|block| block.stored_record(index)?.to_archived()))
     }
 
-    fn cached_block(&self, index: u64) -> Option<Arc<RecordBlock>> {
+    fn cached_block(&self, index: u64) -> Option<Arc<HistoryRecordBlock>> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let at = cache.iter().position(|b| b.first <= index && index <= b.last_record_index())?;
         let block = cache.remove(at)?;
@@ -129,7 +129,7 @@ impl SegmentSet {
     }
 
     /// Puts a block into the cache and drops the least recently used ones over its limit.
-    pub(super) fn cache_block(&self, block: Arc<RecordBlock>) {
+    pub(super) fn cache_block(&self, block: Arc<HistoryRecordBlock>) {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if !cache.iter().any(|other| other.first == block.first) {
             cache.push_front(block);

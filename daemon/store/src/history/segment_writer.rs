@@ -9,7 +9,7 @@
 //! missing below the head become a gap.
 
 use super::HistoryError;
-use super::block_format::{RecordBlock, ZSTD_LEVEL};
+use super::block_format::{HistoryRecordBlock, ZSTD_LEVEL};
 use super::retention;
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::sync_folder;
@@ -17,7 +17,7 @@ use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
 };
 use super::segment_scan;
-use super::segment_set::SegmentSet;
+use super::segment_set::HistorySegmentSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -70,7 +70,7 @@ impl RecordToAppend {
 
 /// The writer of the history segments.
 pub(super) struct HistorySegmentWriter {
-    pub(super) segment_set: Arc<SegmentSet>,
+    pub(super) segment_set: Arc<HistorySegmentSet>,
     /// The segment being appended to. After a full segment or a gap, it is `None` until the next
     /// append.
     pub(super) open: Option<(Arc<HistorySegment>, File)>,
@@ -106,7 +106,7 @@ impl HistorySegmentWriter {
         sync_folder(folder)?;
         let mut opened = HistoryOpenReport::default();
         let segments = load_segments(folder, &mut opened)?;
-        let segment_set = Arc::new(SegmentSet::new(folder.to_owned(), segments));
+        let segment_set = Arc::new(HistorySegmentSet::new(folder.to_owned(), segments));
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
         let mut writer = HistorySegmentWriter {
@@ -201,7 +201,7 @@ impl HistorySegmentWriter {
         let head = kept.last().map_or(GENESIS, |kept| kept.this);
         let previous = kept.first().map_or(GENESIS, |kept| kept.previous);
         let records = kept.iter().map(|kept| (kept.this, kept.body()));
-        let bytes = RecordBlock::from_records(location.first, previous, records)
+        let bytes = HistoryRecordBlock::from_records(location.first, previous, records)
             .encode(location.offset, &mut self.compressor)
             .map_err(HistoryError::io("compress for", &segment.path))?;
         file.write_all_at(&bytes, location.offset)
@@ -220,7 +220,8 @@ impl HistorySegmentWriter {
     /// Reopens the newest segment for appending, unless it is sealed, full or followed by a gap.
     fn reopen_newest_segment(&mut self) -> Result<(), HistoryError> {
         let newest = self.segment_set.segments().pop();
-        let Some(segment) = newest.filter(|segment| segment.sealed_index().is_none()) else {
+        let Some(segment) = newest.filter(|segment| segment.index_file_if_sealed().is_none())
+        else {
             return Ok(());
         };
         let last = segment.last_index();
@@ -238,7 +239,7 @@ impl HistorySegmentWriter {
 
     /// Returns the delivered records that are new. A record that is already stored must have the
     /// same hash.
-    pub(super) fn skip_stored_records(
+    pub(super) fn filter_new_records(
         &self,
         entries: Vec<RecordToAppend>,
     ) -> Result<Vec<RecordToAppend>, HistoryError> {
@@ -263,7 +264,7 @@ impl HistorySegmentWriter {
     pub(super) fn append(
         &mut self,
         entries: &[RecordToAppend],
-    ) -> Result<Arc<RecordBlock>, HistoryError> {
+    ) -> Result<Arc<HistoryRecordBlock>, HistoryError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Err(HistoryError::OutOfOrder { index: 0, expected: 1 });
         };
@@ -272,7 +273,7 @@ impl HistorySegmentWriter {
             self.create_segment(first)?;
         }
         let records = entries.iter().map(|entry| (entry.this, Some(&*entry.canonical)));
-        let block = RecordBlock::from_records(first.index, first.previous, records);
+        let block = HistoryRecordBlock::from_records(first.index, first.previous, records);
         let Some((segment, file)) = &self.open else {
             return Err(HistoryError::OutOfOrder { index: first.index, expected: 0 });
         };
@@ -372,7 +373,7 @@ impl HistorySegmentWriter {
     /// The first record that no index file covers.
     pub(super) fn first_unsealed_record(&self) -> u64 {
         let segments = self.segment_set.segments();
-        let unsealed = segments.iter().find(|segment| segment.sealed_index().is_none());
+        let unsealed = segments.iter().find(|segment| segment.index_file_if_sealed().is_none());
         let next = || segments.last().map_or(0, |segment| segment.last_index() + 1);
         unsealed.map_or_else(next, |segment| segment.first)
     }
@@ -381,7 +382,7 @@ impl HistorySegmentWriter {
     pub(super) fn segments_to_seal(&self) -> Vec<Arc<HistorySegment>> {
         let open = self.open.as_ref().map(|(segment, _)| segment.first);
         let mut segments = self.segment_set.segments();
-        segments.retain(|own| Some(own.first) != open && own.sealed_index().is_none());
+        segments.retain(|own| Some(own.first) != open && own.index_file_if_sealed().is_none());
         segments
     }
 }
@@ -406,7 +407,7 @@ fn load_segments(
     opened: &mut HistoryOpenReport,
 ) -> Result<Vec<Arc<HistorySegment>>, HistoryError> {
     remove_temp_files(folder)?;
-    let files = list_segment_starts(folder)?;
+    let files = list_segment_first_indexes(folder)?;
     retention::remove_orphan_index_files(folder, &list_folder(folder)?, &files)?;
     let mut segments: Vec<Arc<HistorySegment>> = Vec::with_capacity(files.len());
     for (nth, first) in files.iter().enumerate() {
@@ -464,7 +465,7 @@ fn scan_and_repair_segment(
 }
 
 /// Returns the index of the first record of each segment file in the directory, sorted.
-pub(super) fn list_segment_starts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
+pub(super) fn list_segment_first_indexes(folder: &Path) -> Result<Vec<u64>, HistoryError> {
     let mut firsts = Vec::new();
     for path in list_folder(folder)? {
         let first = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());

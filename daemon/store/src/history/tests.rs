@@ -19,21 +19,22 @@ fn test_options(folder: &ScratchFolder, expected: Option<Head>) -> HistoryOption
     HistoryOptions { segment_bytes: 9_000, ..HistoryOptions::in_data_dir(folder.path(), expected) }
 }
 
-fn spawn(folder: &ScratchFolder) -> RunningHistory {
-    RunningHistory::spawn(&test_options(folder, None)).unwrap()
+fn spawn(folder: &ScratchFolder) -> RunningHistoryStore {
+    RunningHistoryStore::spawn(&test_options(folder, None)).unwrap()
 }
 
 /// Archives the records in batches and syncs each batch, so that many blocks are written.
-fn archive(thread: &RunningHistory, records: &[Archived]) {
+fn archive(thread: &RunningHistoryStore, records: &[Archived]) {
     for group in records.chunks(25) {
         group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-        thread.handle.sync_to(group[group.len() - 1].link.index).unwrap();
+        thread.handle.wait_until_durable(group[group.len() - 1].link.index).unwrap();
     }
 }
 
-fn wait_until_sealed(thread: &RunningHistory) {
+fn wait_until_sealed(thread: &RunningHistoryStore) {
     let library = &thread.history.shared.segment_set;
-    let behind = || library.segments().iter().rev().skip(1).any(|s| s.sealed_index().is_none());
+    let behind =
+        || library.segments().iter().rev().skip(1).any(|s| s.index_file_if_sealed().is_none());
     eventually("the full segments are sealed", || !behind());
 }
 
@@ -51,7 +52,7 @@ fn write_history(count: usize, segment_bytes: u64) -> (ScratchFolder, Vec<Archiv
     let folder = ScratchFolder::new();
     let records = RecordGenerator::new().next_jobs(count);
     let thread = HistoryOptions { segment_bytes, ..test_options(&folder, None) };
-    let thread = RunningHistory::spawn(&thread).unwrap();
+    let thread = RunningHistoryStore::spawn(&thread).unwrap();
     archive(&thread, &records);
     wait_until_sealed(&thread);
     thread.stop().unwrap();
@@ -92,7 +93,7 @@ fn assert_all_found(history: &History, records: &[Archived]) {
     }
 }
 
-fn indices(page: &SearchPage) -> Vec<u64> {
+fn indices(page: &HistorySearchPage) -> Vec<u64> {
     page.records.iter().map(|record| record["index"].as_u64().unwrap()).collect()
 }
 
@@ -104,15 +105,16 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
     // Block the index directory with a file that the history cannot remove.
     let index_path = folder.path().join("index");
     std::fs::write(&index_path, "in the way").unwrap();
-    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..20].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-    thread.handle.sync_to(20).unwrap();
+    thread.handle.wait_until_durable(20).unwrap();
     let out_of_use = || thread.handle.metrics().index_out_of_use.load(Relaxed);
     assert!(out_of_use(), "it says so");
     assert_eq!(thread.history.record(7).unwrap().as_ref(), Some(&records[6]), "nothing is lost");
     std::fs::remove_file(&index_path).unwrap();
     records[20..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-    thread.handle.sync_to(40).unwrap();
+    thread.handle.wait_until_durable(40).unwrap();
     eventually("the index is in use again", || !out_of_use());
     assert_all_found(&thread.history, &records);
     thread.stop().unwrap();
@@ -129,15 +131,20 @@ fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
     archive(&thread, &records);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("the later segments are sealed", || {
-        segments().iter().skip(1).rev().skip(1).all(|segment| segment.sealed_index().is_some())
+        segments()
+            .iter()
+            .skip(1)
+            .rev()
+            .skip(1)
+            .all(|segment| segment.index_file_if_sealed().is_some())
     });
-    assert!(segments()[0].sealed_index().is_none());
+    assert!(segments()[0].index_file_if_sealed().is_none());
     assert_all_found(&thread.history, &records);
     flip_bit(&segment_files(&folder, "seg")[0], 100);
     std::fs::remove_dir(&index_path).unwrap();
     // The unsealed segment is dropped with the other records below the floor. It must not keep
     // later segments from being dropped.
-    let (floor, _) = thread.history.floor_for_size(thread.history.disk_bytes() / 2).unwrap();
+    let (floor, _) = thread.history.floor_for_size_limit(thread.history.disk_bytes() / 2).unwrap();
     thread.handle.drop_segments_below(floor);
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
     assert_all_found(&thread.history, &records[floor as usize - 1..]);
@@ -155,7 +162,7 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
     std::fs::write(&index_path, "in the way").unwrap();
     // The newest segment is not full, so it has no index file.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let thread = RunningHistory::spawn(&start).unwrap();
+    let thread = RunningHistoryStore::spawn(&start).unwrap();
     let hash = tiebeam_proto::chain::from_text(&records[399].link.this).unwrap();
     archive(&thread, &RecordGenerator(Head { index: 400, hash }).next_jobs(5));
     assert!(thread.handle.metrics().index_out_of_use.load(Relaxed));
@@ -174,8 +181,8 @@ fn a_panic_in_the_history_thread_is_reported_to_writers() {
     let mut maker = RecordGenerator::new();
     let thread = spawn(&folder);
     archive(&thread, &maker.next_jobs(3));
-    thread.handle.on_synced(3, Box::new(|_| panic!("on purpose")));
-    let error = thread.handle.sync_to(4).unwrap_err().to_string();
+    thread.handle.call_when_durable(3, Box::new(|_| panic!("on purpose")));
+    let error = thread.handle.wait_until_durable(4).unwrap_err().to_string();
     assert!(error.contains("its thread panicked"), "{error}");
     assert!(thread.handle.archive(maker.next_job()).is_err(), "nobody would write it");
 }
@@ -202,7 +209,7 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
                         assert!(found[0] >= newest);
                         // No record is missed while it moves from memory to a segment.
                         let links = history
-                            .chained_records(newest.saturating_sub(9).max(1), newest)
+                            .records_with_links(newest.saturating_sub(9).max(1), newest)
                             .unwrap();
                         assert_eq!(links.len() as u64, newest.min(10));
                     }
@@ -212,7 +219,7 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         assert_all_found(history, &records[790..]);
     });
-    assert_eq!(thread.handle.sync_to(800).unwrap(), 800);
+    assert_eq!(thread.handle.wait_until_durable(800).unwrap(), 800);
     assert_all_found(&thread.history, &records);
     wait_until_sealed(&thread);
     assert_all_found(&thread.history, &records);
@@ -225,8 +232,8 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
     // Rows of sealed segments leave the hot index.
     let boundary = thread.history.shared.segment_set.segments().last().unwrap().first;
     let oldest = || {
-        let from = hot_index::summary_key(0);
-        let to = hot_index::summary_key(u64::MAX);
+        let from = hot_index::block_summary_key(0);
+        let to = hot_index::block_summary_key(u64::MAX);
         let row =
             thread.history.with_hot_index(|index| index.scan(&from, &to, false, 1)).unwrap().pop();
         row.map_or(u64::MAX, |(key, _)| hot_index::trailing_u64(&key).unwrap())
@@ -257,7 +264,7 @@ fn a_torn_tail_is_truncated_and_restored_by_replay() {
         assert!(thread.opened.index_rebuilt.is_some());
         let lost = thread.opened.last;
         records[50..].iter().for_each(|r| thread.handle.archive(r.clone()).unwrap());
-        thread.handle.sync_to(110).unwrap();
+        thread.handle.wait_until_durable(110).unwrap();
         assert_eq!(thread.handle.metrics().repeated.load(Relaxed), lost - 50);
         assert_all_found(&thread.history, &records);
         assert_eq!(thread.history.verify(Default::default()).unwrap().problem_count, 0);
@@ -276,7 +283,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
         index: 140,
         hash: tiebeam_proto::chain::from_text(&records[139].link.this).unwrap(),
     };
-    let thread = RunningHistory::spawn(&test_options(&folder, Some(head))).unwrap();
+    let thread = RunningHistoryStore::spawn(&test_options(&folder, Some(head))).unwrap();
     let missing = thread.opened.missing.unwrap();
     assert_eq!((missing.1, thread.opened.torn_bytes > 0), (140, true));
     drop(thread);
@@ -285,7 +292,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
     let (folder, _) = unsealed_history(140);
     let last = segment_files(&folder, "seg").pop().unwrap();
     flip_bit(&last, 100);
-    match RunningHistory::spawn(&test_options(&folder, None)) {
+    match RunningHistoryStore::spawn(&test_options(&folder, None)) {
         Err(HistoryError::Damaged { path, offset, .. }) => assert_eq!((path, offset), (last, 0)),
         other => panic!("{:?}", other.map(|thread| thread.opened)),
     }
@@ -373,7 +380,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
 struct FailingHotIndex;
 
 impl HistoryKeyValueIndex for FailingHotIndex {
-    fn write(&self, _: IndexBatch) -> Result<(), HotIndexError> {
+    fn write(&self, _: HotIndexWriteBatch) -> Result<(), HotIndexError> {
         Err(HotIndexError::Panicked)
     }
 
@@ -403,7 +410,7 @@ fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
     // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
     // hit the failing index first.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let thread = RunningHistory::spawn(&start).unwrap();
+    let thread = RunningHistoryStore::spawn(&start).unwrap();
     let mut records = maker.next_jobs(60);
     archive(&thread, &records);
     let broken = hot_indexer::OpenedHotIndex {
@@ -457,14 +464,16 @@ fn a_replay_with_another_hash_stops_the_history() {
     let forged = other.next_jobs(29).pop().unwrap();
     thread.handle.archive(records[3].clone()).unwrap();
     thread.handle.archive(forged).unwrap();
-    let error = thread.handle.sync_to(31).unwrap_err();
+    let error = thread.handle.wait_until_durable(31).unwrap_err();
     assert!(error.to_string().contains("record 30 is in the history with another hash"), "{error}");
     assert!(thread.handle.archive(records[29].clone()).is_err());
     // A record that skips an index also stops the history.
     let thread = spawn(&folder);
     let later = RecordGenerator::new().next_jobs(32).pop().unwrap();
     thread.handle.archive(later).unwrap();
-    assert!(thread.handle.sync_to(32).unwrap_err().to_string().contains("where 31 is next"));
+    assert!(
+        thread.handle.wait_until_durable(32).unwrap_err().to_string().contains("where 31 is next")
+    );
 }
 
 #[test]
@@ -475,7 +484,7 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
         hash: tiebeam_proto::chain::from_text(&records[index - 1].link.this).unwrap(),
     };
     for keep in [397, 130, 20] {
-        let thread = RunningHistory::spawn(&test_options(&folder, Some(head(keep)))).unwrap();
+        let thread = RunningHistoryStore::spawn(&test_options(&folder, Some(head(keep)))).unwrap();
         assert_eq!(thread.opened.last, keep as u64);
         assert!(thread.opened.cut_records > 0);
         assert!(thread.history.record(keep as u64 + 1).unwrap().is_none());
@@ -485,10 +494,10 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
     }
     // A forked history does not contain the chain head of `State`.
     let wrong = Head { index: 10, hash: [7; 32] };
-    let error = RunningHistory::spawn(&test_options(&folder, Some(wrong))).err();
+    let error = RunningHistoryStore::spawn(&test_options(&folder, Some(wrong))).err();
     assert!(matches!(error, Some(HistoryError::Forked { index: 10 })), "{error:?}");
     // If `State` is ahead, the history records a gap and continues after it.
-    let thread = RunningHistory::spawn(&test_options(&folder, Some(head(300)))).unwrap();
+    let thread = RunningHistoryStore::spawn(&test_options(&folder, Some(head(300)))).unwrap();
     assert_eq!(thread.opened.missing, Some((21, 300)));
     archive(&thread, &records[300..]);
     wait_until_sealed(&thread);
@@ -539,8 +548,10 @@ fn a_block_of_a_newer_format_is_not_truncated_as_a_torn_tail() {
     assert_eq!(&bytes[..3], super::block_format::MAGIC);
     bytes[3] = b'7';
     std::fs::write(&path, &bytes).unwrap();
-    let error =
-        RunningHistory::spawn(&test_options(&folder, None)).err().expect("refused").to_string();
+    let error = RunningHistoryStore::spawn(&test_options(&folder, None))
+        .err()
+        .expect("refused")
+        .to_string();
     assert!(error.contains("has format 7, which this version does not read"), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), bytes, "nothing was cut");
 }

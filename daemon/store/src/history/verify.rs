@@ -4,7 +4,7 @@
 //! record) and the offline check. It reports each corruption with file and offset, and continues
 //! with the next segment. Unreadable records do not count as verified.
 
-use super::block_format::{RecordBlock, StoredRecord};
+use super::block_format::{HistoryBlockRecord, HistoryRecordBlock};
 use super::segment_index::SegmentIndex;
 use super::segment_reader::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
 use super::segment_scan;
@@ -78,7 +78,7 @@ impl HistoryVerifyReport {
 
     /// Reports a problem if a record at or above `reads_below` was pruned. State allows pruning
     /// only below that index.
-    pub fn check_pruning(&mut self, folder: &Path, reads_below: u64) {
+    pub fn report_premature_pruning(&mut self, folder: &Path, reads_below: u64) {
         if self.pruned_to >= reads_below.max(1) {
             let what = format!(
                 "record {} was pruned, but all are kept from {reads_below} on",
@@ -116,7 +116,7 @@ pub fn verify_segments(
     folder: &Path,
     upto: Option<u64>,
 ) -> Result<HistoryVerifyReport, HistoryError> {
-    verify_with_lock(
+    verify_segments_with_lock(
         folder,
         HistoryVerifyCursor::new(upto, HistoryDigestChainBounds::default()),
         || (),
@@ -134,7 +134,7 @@ pub fn verify_against_state(
     begin: Head,
     proven: HistoryDigestChainBounds,
 ) -> Result<HistoryVerifyReport, HistoryError> {
-    verify_with_lock(
+    verify_segments_with_lock(
         folder,
         HistoryVerifyCursor { begin: Some(begin), ..HistoryVerifyCursor::new(None, proven) },
         || (),
@@ -163,7 +163,10 @@ impl HistoryVerifyCursor {
 
     /// Computes and checks a record's link in the second hash chain, which covers record digests.
     /// The error describes the inconsistency that was found.
-    fn check_digest_chain_link(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
+    fn check_digest_chain_link(
+        &mut self,
+        stored: &HistoryBlockRecord<'_>,
+    ) -> Result<(), &'static str> {
         let HistoryDigestChainBounds { first, begin, last, head } = self.proven;
         if first == 0 || stored.index < first {
             return Ok(());
@@ -187,13 +190,13 @@ impl HistoryVerifyCursor {
 
 /// Like [`verify_segments`], but holds the guard that `lock` returns while reading each segment, so
 /// that its files are not replaced.
-pub(super) fn verify_with_lock<T>(
+pub(super) fn verify_segments_with_lock<T>(
     folder: &Path,
     mut walk: HistoryVerifyCursor,
     lock: impl Fn() -> T,
 ) -> Result<HistoryVerifyReport, HistoryError> {
     let mut report = HistoryVerifyReport::default();
-    let firsts = segment_writer::list_segment_starts(folder)?;
+    let firsts = segment_writer::list_segment_first_indexes(folder)?;
     for (nth, first) in firsts.iter().enumerate() {
         if walk.upto.is_some_and(|upto| *first > upto) {
             break;
@@ -287,7 +290,7 @@ fn verify_segment_blocks(
 
 fn verify_block_hashes(
     path: &Path,
-    block: &RecordBlock,
+    block: &HistoryRecordBlock,
     walk: &mut HistoryVerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {

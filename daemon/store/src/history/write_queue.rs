@@ -42,14 +42,14 @@ pub(super) enum HistoryWriterCommand {
 
 /// A record that waits to be written.
 #[derive(Clone)]
-pub(super) struct PendingRecord {
+pub(super) struct QueuedHistoryRecord {
     pub(super) record: Archived,
     pub(super) fields: Arc<HistoryRecordIndexFields>,
 }
 
 #[derive(Default)]
 struct HistoryWriteQueueState {
-    pending: BTreeMap<u64, PendingRecord>,
+    pending: BTreeMap<u64, QueuedHistoryRecord>,
     jobs: BTreeMap<JobId, u64>,
     addenda: BTreeSet<(JobId, u64)>,
     revisions: BTreeMap<u64, u64>,
@@ -66,7 +66,7 @@ struct HistoryWriteQueueState {
 }
 
 pub(super) struct HistoryWriterWork {
-    pub(super) records: Vec<PendingRecord>,
+    pub(super) records: Vec<QueuedHistoryRecord>,
     pub(super) commands: Vec<HistoryWriterCommand>,
     /// The queue is stopped and drained.
     pub(super) ended: bool,
@@ -97,7 +97,7 @@ impl HistoryWriteQueue {
             inner = self.not_full.wait(inner).unwrap_or_else(PoisonError::into_inner);
         }
         inner.ensure_running()?;
-        inner.insert(PendingRecord { record, fields });
+        inner.insert(QueuedHistoryRecord { record, fields });
         if inner.idle || inner.untaken_bytes >= super::BLOCK_RAW_BYTES {
             inner.idle = false;
             self.work.notify_one();
@@ -189,7 +189,7 @@ impl HistoryWriteQueue {
     }
 
     /// The record with this index, if it is queued.
-    pub(super) fn queued_record_at(&self, index: u64) -> Option<PendingRecord> {
+    pub(super) fn queued_record_at(&self, index: u64) -> Option<QueuedHistoryRecord> {
         self.lock().pending.get(&index).cloned()
     }
 
@@ -228,7 +228,7 @@ impl HistoryWriteQueue {
     }
 
     /// The index of the oldest queued record at or after `index`.
-    pub(super) fn oldest_index_from(&self, index: u64) -> Option<u64> {
+    pub(super) fn first_queued_index_from(&self, index: u64) -> Option<u64> {
         self.lock().pending.range(index..).next().map(|(index, _)| *index)
     }
 
@@ -252,7 +252,7 @@ impl HistoryWriteQueueState {
         }
     }
 
-    fn insert(&mut self, pending: PendingRecord) {
+    fn insert(&mut self, pending: QueuedHistoryRecord) {
         let index = pending.record.link.index;
         let bytes = pending.record.canonical.len();
         match pending.fields.subject {

@@ -8,9 +8,9 @@
 
 mod segment_tasks;
 
-use super::backfill::FetchedGapBatches;
-use super::block_format::RecordBlock;
-use super::hot_index::{HotIndexError, IndexBatch, drop_failed_index, watermark_key};
+use super::backfill::FetchedBackfillBatches;
+use super::block_format::HistoryRecordBlock;
+use super::hot_index::{HotIndexError, HotIndexWriteBatch, drop_failed_index, watermark_key};
 use super::hot_indexer::{self, OpenedHotIndex};
 use super::index_fields::HistoryRecordIndexFields;
 use super::lookup::{History, HistorySharedState};
@@ -88,7 +88,7 @@ pub struct HistoryMetrics {
 }
 
 /// A running history.
-pub struct RunningHistory {
+pub struct RunningHistoryStore {
     /// The write handle, which is cheap to clone.
     pub handle: HistoryWriterHandle,
     /// The read handle, which is cheap to clone.
@@ -103,25 +103,25 @@ pub struct HistoryWriterHandle {
     pub(super) shared: Arc<HistorySharedState>,
 }
 
-impl RunningHistory {
+impl RunningHistoryStore {
     /// Opens the history on the calling thread, then starts the writer. Blocks during crash
     /// recovery.
     ///
     /// # Errors
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
     /// State's head is not in this history, or an I/O error.
-    pub fn spawn(options: &HistoryOptions) -> Result<RunningHistory, HistoryError> {
+    pub fn spawn(options: &HistoryOptions) -> Result<RunningHistoryStore, HistoryError> {
         let (segments, mut opened) = HistorySegmentWriter::open(
             &options.folder,
             (options.expected, options.keep_beyond),
             options.segment_bytes,
         )?;
-        let hot = index_or_disabled(hot_indexer::open(&options.index_folder, &segments))?;
+        let hot = tolerate_hot_index_failure(hot_indexer::open(&options.index_folder, &segments))?;
         opened.index_rebuilt = hot.as_ref().and_then(|hot| hot.rebuild_reason.clone());
         let index_tried = hot.is_none().then(Instant::now);
         let skipped = segments.head.filter(|_| opened.missing.is_some());
         let shared = Arc::new(HistorySharedState {
-            backfill: Mutex::new(FetchedGapBatches::load_saved_batches(
+            backfill: Mutex::new(FetchedBackfillBatches::load_saved_batches(
                 &segments.segment_set,
                 options.segment_bytes,
             )?),
@@ -156,7 +156,7 @@ impl RunningHistory {
             .spawn(move || writer.run())
             .map_err(HistoryError::io("start the thread of", &options.folder))?;
         let handle = HistoryWriterHandle { shared: Arc::clone(&shared) };
-        Ok(RunningHistory { handle, history: History::new(shared), opened, join })
+        Ok(RunningHistoryStore { handle, history: History::new(shared), opened, join })
     }
 
     /// Writes and syncs all queued records, then stops the thread.
@@ -201,9 +201,9 @@ impl HistoryWriterHandle {
     ///
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread stops first.
-    pub fn sync_to(&self, index: u64) -> Result<u64, HistoryError> {
+    pub fn wait_until_durable(&self, index: u64) -> Result<u64, HistoryError> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        self.on_synced(index, Box::new(move |result| drop(sender.send(result))));
+        self.call_when_durable(index, Box::new(move |result| drop(sender.send(result))));
         let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
         receiver.recv().unwrap_or_else(|_| ended())
     }
@@ -219,7 +219,7 @@ impl HistoryWriterHandle {
     /// [`HistoryError::Forked`] if the record at the head is here with another hash, or
     /// [`HistoryError::Stopped`].
     pub fn skip_to(&self, head: Head) -> Result<(), HistoryError> {
-        self.sync_to(self.shared.newest_index().unwrap_or(0))?;
+        self.wait_until_durable(self.shared.newest_index().unwrap_or(0))?;
         let (sender, receiver) = mpsc::sync_channel(1);
         let then: HistorySyncCallback = Box::new(move |result| drop(sender.send(result)));
         if let Err((_, error)) =
@@ -232,7 +232,7 @@ impl HistoryWriterHandle {
     }
 
     /// Calls `then` on the history thread once all records up to `index` are durable.
-    pub fn on_synced(&self, index: u64, then: HistorySyncCallback) {
+    pub fn call_when_durable(&self, index: u64, then: HistorySyncCallback) {
         if let Err((HistoryWriterCommand::SyncTo(_, then), error)) =
             self.shared.queue.push_command(HistoryWriterCommand::SyncTo(index, then))
         {
@@ -343,12 +343,12 @@ impl HistoryWriter {
             let taken = self.shared.queue.wait_for_work(wait, !self.waiters.is_empty());
             let ended = taken.ended;
             self.process_work(taken)?;
-            if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_ready_waiter() {
+            if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_waiter_needing_sync() {
                 self.sync()?;
             }
-            self.join_and_start_segment_task();
+            self.poll_seal_prune_task();
             self.drop_segments()?;
-            more = self.maintain_index()?;
+            more = self.maintain_hot_index()?;
             if ended {
                 return self.final_sync();
             }
@@ -368,7 +368,7 @@ impl HistoryWriter {
         if dirty { Some(SYNC_EVERY) } else { self.index_dirty.then_some(INDEX_SYNC_EVERY) }
     }
 
-    fn has_ready_waiter(&self) -> bool {
+    fn has_waiter_needing_sync(&self) -> bool {
         let written = self.shared.metrics.written.load(Relaxed);
         self.waiters.iter().any(|(index, _)| *index <= written)
     }
@@ -386,7 +386,7 @@ impl HistoryWriter {
         if let Some(last) = taken.records.last().map(|pending| pending.record.link.index) {
             let entries =
                 taken.records.iter().map(|pending| RecordToAppend::from_archived(&pending.record));
-            let entries = self.segments.skip_stored_records(entries.collect::<Result<_, _>>()?)?;
+            let entries = self.segments.filter_new_records(entries.collect::<Result<_, _>>()?)?;
             let repeated = taken.records.len() - entries.len();
             self.shared.metrics.repeated.fetch_add(repeated as u64, Relaxed);
             if !entries.is_empty() {
@@ -443,7 +443,7 @@ impl HistoryWriter {
     fn append_retrying_on_full_disk(
         &mut self,
         entries: &[RecordToAppend],
-    ) -> Result<Arc<RecordBlock>, HistoryError> {
+    ) -> Result<Arc<HistoryRecordBlock>, HistoryError> {
         let mut is_logged = false;
         loop {
             match self.segments.append(entries) {
@@ -482,7 +482,7 @@ impl HistoryWriter {
             drop_failed_index(broken.index);
         }
         let _ = std::fs::remove_dir_all(&self.index_folder);
-        *slot = index_or_disabled(hot_indexer::open(&self.index_folder, &self.segments))?;
+        *slot = tolerate_hot_index_failure(hot_indexer::open(&self.index_folder, &self.segments))?;
         let metrics = &self.shared.metrics;
         self.index_failed_at = slot.is_none().then(Instant::now);
         metrics.index_out_of_use.store(slot.is_none(), Relaxed);
@@ -498,7 +498,7 @@ impl HistoryWriter {
             |(name, value): (String, u64)| (watermark_key(&name), value.to_be_bytes().to_vec());
         let puts = marks.into_iter().map(row).collect();
         self.with_hot_index_or_rebuild(|hot| {
-            hot.index.write(IndexBatch { puts, removes: Vec::new() })
+            hot.index.write(HotIndexWriteBatch { puts, removes: Vec::new() })
         })
     }
 
@@ -521,7 +521,7 @@ impl HistoryWriter {
 
     /// Removes obsolete rows from the hot index and syncs it periodically. Returns whether more
     /// rows remain to be removed.
-    fn maintain_index(&mut self) -> Result<bool, HistoryError> {
+    fn maintain_hot_index(&mut self) -> Result<bool, HistoryError> {
         let boundary = self.segments.first_unsealed_record();
         let due = {
             let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
@@ -549,7 +549,7 @@ impl HistoryWriter {
 /// Returns the opened hot index, or `None` if it must be disabled. Corrupt segments are an error. A
 /// full disk or a failure of the index engine is tolerated, because the node works without the
 /// index.
-fn index_or_disabled(
+fn tolerate_hot_index_failure(
     opened: Result<OpenedHotIndex, HistoryError>,
 ) -> Result<Option<OpenedHotIndex>, HistoryError> {
     match opened {

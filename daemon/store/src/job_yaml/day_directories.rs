@@ -41,7 +41,7 @@ pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// The day folders below a folder of job files, oldest first.
-pub(super) fn day_dirs(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_day_directories(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = vec![folder.to_owned()];
     for digits in [4, 2, 2] {
         let mut inner = Vec::new();
@@ -70,7 +70,7 @@ pub(super) fn day_dirs(folder: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes a day's directory. `chain.jsonl` is deleted last, so that a crash leaves no job file
 /// without its hash chain line.
-pub(super) fn remove_day(day: &Path) -> io::Result<()> {
+pub(super) fn remove_day_directory(day: &Path) -> io::Result<()> {
     for entry in fs::read_dir(day)? {
         let entry = entry?;
         if entry.file_name() != LINES_NAME && !entry.file_type()?.is_dir() {
@@ -104,7 +104,7 @@ impl JobFileDir {
             days: BTreeMap::new(),
             total: JobFileDiskUsage::default(),
         };
-        for day in day_dirs(path)? {
+        for day in list_day_directories(path)? {
             for entry in fs::read_dir(&day)? {
                 let entry = entry?;
                 let name = entry.file_name();

@@ -6,9 +6,9 @@
 //! last one. The rest is truncated and rewritten. Every record therefore has exactly one line, and
 //! nothing is rewritten after a mere process exit.
 
-use super::day_directories::{create_private_dir, day_dirs, day_path};
+use super::day_directories::{create_private_dir, day_path, list_day_directories};
 use super::digest_chain_file::DigestChainFileTail;
-use crate::history::{ChainedRecord, HistoryRecordIndexFields};
+use crate::history::{HistoryRecordIndexFields, RecordWithChainLink};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -59,10 +59,10 @@ impl HashChainFileWriter {
             }
         }
         let mark = mark.unwrap_or(last).min(last);
-        let linked = last_linked_line(&files, mark, newest)?;
+        let linked = last_valid_chain_line(&files, mark, newest)?;
         let confirmed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
         let upto = confirmed.map_or(mark, |(index, _)| index);
-        files.iter().try_for_each(|file| truncate_above(file, upto))?;
+        files.iter().try_for_each(|file| truncate_lines_after_record(file, upto))?;
         let proofs = DigestChainFileTail::open_and_truncate(days, upto)?;
         Ok(HashChainFileWriter { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
@@ -70,13 +70,16 @@ impl HashChainFileWriter {
     /// Truncates `chain.jsonl` at the first record whose line is missing from `proof.jsonl`, so
     /// that the lines of both files are written again from there. `first` is the first record that
     /// `proof.jsonl` covers.
-    pub(super) fn truncate_lines_without_proof(&mut self, first: u64) -> io::Result<()> {
-        let Some(complete_to) = self.proofs.last_record_before_gap(self.upto, first) else {
+    pub(super) fn truncate_to_digest_chain(&mut self, first: u64) -> io::Result<()> {
+        let Some(complete_to) = self.proofs.last_record_if_incomplete(self.upto, first) else {
             return Ok(());
         };
-        let days = day_dirs(&self.folder)?;
+        let days = list_day_directories(&self.folder)?;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
-            truncate_above(&OpenOptions::new().read(true).write(true).open(&path)?, complete_to)?;
+            truncate_lines_after_record(
+                &OpenOptions::new().read(true).write(true).open(&path)?,
+                complete_to,
+            )?;
         }
         self.upto = complete_to;
         Ok(())
@@ -87,7 +90,7 @@ impl HashChainFileWriter {
     /// that record.
     pub(super) fn append(
         &mut self,
-        records: &[ChainedRecord],
+        records: &[RecordWithChainLink],
         proof: (u64, Hash),
     ) -> io::Result<()> {
         let mut dated = Vec::with_capacity(records.len());
@@ -137,18 +140,18 @@ fn parse_record_index(line: &[u8]) -> Option<u64> {
 }
 
 /// Truncates the lines of records above `upto`.
-pub(super) fn truncate_above(file: &File, upto: u64) -> io::Result<()> {
+pub(super) fn truncate_lines_after_record(file: &File, upto: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
-    let end = line_end_offset(file, length, upto)?;
+    let end = offset_after_record_line(file, length, upto)?;
     if end < length { file.set_len(end) } else { Ok(()) }
 }
 
 /// The day directories that can be deleted once the records up to `cut` are dropped. The remaining
 /// lines form one unbroken chain, even if a clock went back and put a later record on an earlier
 /// day.
-pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
+pub(super) fn expired_day_directories(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for day in day_dirs(folder)? {
+    for day in list_day_directories(folder)? {
         let path = day.join(LINES_NAME);
         let span = if path.exists() { repair_and_read_index_range(&path)? } else { None };
         found.push((day, span));
@@ -175,11 +178,15 @@ fn repair_and_read_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
 
 /// Follows the hash chain lines after record `mark`, stopping at the first broken link or after
 /// record `newest`. Returns the record index and hash of the last valid line.
-fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
+fn last_valid_chain_line(
+    files: &[File],
+    mark: u64,
+    newest: u64,
+) -> io::Result<Option<(u64, String)>> {
     let mut last: Option<(u64, String)> = None;
     for file in files {
         let mut from = file;
-        from.seek(SeekFrom::Start(line_end_offset(file, file.metadata()?.len(), mark)?))?;
+        from.seek(SeekFrom::Start(offset_after_record_line(file, file.metadata()?.len(), mark)?))?;
         let mut lines = BufReader::new(from);
         let mut line = Vec::new();
         while lines.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)? > 0 {
@@ -203,7 +210,7 @@ fn format_line(link: &ChainLink, fields: &HistoryRecordIndexFields) -> String {
     let line = ChainLine {
         index: link.index,
         kind: fields.chain_line_kind().to_owned(),
-        job: fields.related_job_id().map(|id| id.to_string()),
+        job: fields.job_or_addendum_id().map(|id| id.to_string()),
         previous: link.previous.clone(),
         this: link.this.clone(),
     };
@@ -227,7 +234,7 @@ pub(super) fn truncate_torn_line(file: &File) -> io::Result<u64> {
 }
 
 /// The offset after the line of record `upto`. Lines are sorted, so this is a binary search.
-fn line_end_offset(file: &File, length: u64, upto: u64) -> io::Result<u64> {
+fn offset_after_record_line(file: &File, length: u64, upto: u64) -> io::Result<u64> {
     let mut low = 0;
     let mut high = length;
     while low < high {

@@ -20,13 +20,15 @@
 //! remain. A record is removed from the history only after its line is written, because the job's
 //! id for the line comes from the record.
 
-use super::bounds_file::JobFileRangeManifest;
-use super::day_directories::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
-use super::hash_chain_file::{HashChainFileWriter, expired_days};
+use super::day_directories::{
+    JobFileDir, JobFileLimits, list_day_directories, list_job_files, remove_day_directory,
+};
+use super::hash_chain_file::{HashChainFileWriter, expired_day_directories};
+use super::range_manifest::JobFileRangeManifest;
 use super::render;
 use crate::history::{
-    ChainedRecord, History, HistoryError, HistoryRecordIndexFields, HistoryRecordKindAndJob,
-    HistoryWriterHandle, JobId,
+    History, HistoryError, HistoryRecordIndexFields, HistoryRecordKindAndJob, HistoryWriterHandle,
+    JobId, RecordWithChainLink,
 };
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -199,7 +201,7 @@ impl JobFileBacklog {
 
     /// The index just before the oldest record in the backlog. Returns `known` if the backlog is
     /// empty.
-    fn done_through(&self, known: u64) -> u64 {
+    fn written_up_to_index(&self, known: u64) -> u64 {
         self.ranges.front().map_or(known, |(from, _)| from - 1)
     }
 }
@@ -267,9 +269,9 @@ impl<'a> JobFileWorker<'a> {
         let lines_mark = read(LINES_MARK);
         let reads_mark = read(READS_MARK);
         let opened = JobFileDir::open(&options.folder, options.limits).and_then(|folder| {
-            let days = day_dirs(&options.folder)?;
+            let days = list_day_directories(&options.folder)?;
             let hash_at = |index| {
-                let links = options.history.chained_records(index, index).ok()?;
+                let links = options.history.records_with_links(index, index).ok()?;
                 links.into_iter().next().map(|linked| linked.link.this)
             };
             let newest = options.history.newest_index();
@@ -323,10 +325,10 @@ impl<'a> JobFileWorker<'a> {
     /// Performs one round of work and returns how long to sleep.
     fn run_round(&mut self) -> Duration {
         let begun = Instant::now();
-        if let Err(error) = self.remove_dropped_days() {
+        if let Err(error) = self.remove_expired_day_directories() {
             return self.report_failure(&error);
         }
-        let newest = self.options.history.contiguous_to(self.lines.upto);
+        let newest = self.options.history.last_index_before_gap(self.lines.upto);
         if self.is_digest_chain_start_unknown(newest) {
             return POLL_INTERVAL;
         }
@@ -336,7 +338,7 @@ impl<'a> JobFileWorker<'a> {
             self.metrics.skipped.fetch_add(dropped, Relaxed);
             self.known = newest;
             if dropped > 0 {
-                self.bounds.raise_lower_bound(self.backlog.done_through(newest));
+                self.bounds.raise_lower_bound(self.backlog.written_up_to_index(newest));
             }
         }
         self.update_lag_metrics();
@@ -345,7 +347,7 @@ impl<'a> JobFileWorker<'a> {
             .write_chain_lines()
             .and_then(|()| self.write_files())
             .and_then(|()| self.remove_pruned_job_files())
-            .and_then(|()| self.write_bounds());
+            .and_then(|()| self.write_range_manifest());
         self.update_lag_metrics();
         if let Err(error) = done.and_then(|()| self.sync_if_due()) {
             return self.report_failure(&error);
@@ -365,16 +367,16 @@ impl<'a> JobFileWorker<'a> {
     /// would leave `chain.jsonl` lines without matching `proof.jsonl` lines, which looks like
     /// tampering.
     fn is_digest_chain_start_unknown(&self, newest: u64) -> bool {
-        let has_log = |linked: ChainedRecord| {
+        let has_log = |linked: RecordWithChainLink| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
             record.is_ok_and(|record| !record["log"].is_null())
         };
         let history = &self.options.history;
-        history.second_chain_start().0 == 0
+        history.digest_chain_start().0 == 0
             && newest > self.lines.upto
             && (self.lines.proofs.has_lines()
                 || history
-                    .chained_records(newest, newest)
+                    .records_with_links(newest, newest)
                     .is_ok_and(|all| all.into_iter().any(has_log)))
     }
 
@@ -387,7 +389,7 @@ impl<'a> JobFileWorker<'a> {
     /// Deletes the day directories whose records are older than the oldest retained record. If a
     /// record was dropped before its hash chain line was written, the chain has a hole, so all day
     /// directories are deleted.
-    fn remove_dropped_days(&mut self) -> io::Result<()> {
+    fn remove_expired_day_directories(&mut self) -> io::Result<()> {
         let cut = self.options.history.retention_floor() - 1;
         if cut == self.dropped_to {
             return Ok(());
@@ -396,17 +398,17 @@ impl<'a> JobFileWorker<'a> {
         let gone = if cut > upto && upto > 0 {
             tracing::info!(upto, cut, "days before the floor are removed: records in between went");
             self.backlog = JobFileBacklog::default();
-            day_dirs(&self.options.folder)?
+            list_day_directories(&self.options.folder)?
         } else {
-            expired_days(&self.options.folder, cut)?
+            expired_day_directories(&self.options.folder, cut)?
         };
         self.bounds.raise_lower_bound(cut);
         for day in &gone {
             // Raise the bound past this day's files too. A job is filed under the day of its
             // submission, so a job that ended later may have a record that the history still
             // retains.
-            self.bounds.raise_bound_past_files(&list_job_files(day)?)?;
-            remove_day(day)?;
+            self.bounds.exclude_files_from_range(&list_job_files(day)?)?;
+            remove_day_directory(day)?;
         }
         if !gone.is_empty() {
             self.folder = JobFileDir::open(&self.options.folder, self.options.limits)?;
@@ -420,15 +422,15 @@ impl<'a> JobFileWorker<'a> {
 
     /// Writes `bounds.json`, but only after the second hash chain has started. Before that, the
     /// node could still be downgraded to a daemon version that does not keep the file up to date.
-    fn write_bounds(&mut self) -> io::Result<()> {
-        let first_proven = self.options.history.second_chain_start().0;
+    fn write_range_manifest(&mut self) -> io::Result<()> {
+        let first_proven = self.options.history.digest_chain_start().0;
         if first_proven == 0 {
             return Ok(());
         }
         self.bounds.raise_lower_bound(first_proven - 1);
-        self.bounds.current.files_to = self.backlog.done_through(self.known);
+        self.bounds.current.files_to = self.backlog.written_up_to_index(self.known);
         self.bounds.current.reads_from =
-            self.bounds.current.reads_from.max(self.options.history.read_job_visibility_floor());
+            self.bounds.current.reads_from.max(self.options.history.read_jobs_hidden_below());
         self.bounds.write()
     }
 
@@ -440,15 +442,15 @@ impl<'a> JobFileWorker<'a> {
 
     fn write_chain_lines(&mut self) -> io::Result<()> {
         let newest = self.known;
-        let proof = self.options.history.second_chain_start();
+        let proof = self.options.history.digest_chain_start();
         if !self.is_proof_checked && proof.0 > 0 {
             self.is_proof_checked = true;
-            self.lines.truncate_lines_without_proof(proof.0)?;
+            self.lines.truncate_to_digest_chain(proof.0)?;
         }
         if self.lines.upto >= newest {
             return Ok(());
         }
-        let (links, to) = self.read_links(self.lines.upto + 1, newest)?;
+        let (links, to) = self.read_chain_links(self.lines.upto + 1, newest)?;
         self.dirty |= !links.is_empty();
         if links.is_empty() {
             self.lines.upto = to;
@@ -459,10 +461,10 @@ impl<'a> JobFileWorker<'a> {
     /// Returns the hash chain links of the records from `next` to `to`, and the end of the range
     /// that was read. If the range contains corruption, reads only record `next`, and skips that
     /// record if it is corrupt.
-    fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
+    fn read_chain_links(&self, next: u64, to: u64) -> io::Result<(Vec<RecordWithChainLink>, u64)> {
         let history = &self.options.history;
-        let (links, to) = match history.chained_records(next, to) {
-            Err(HistoryError::Damaged { .. }) => (history.chained_records(next, next), next),
+        let (links, to) = match history.records_with_links(next, to) {
+            Err(HistoryError::Damaged { .. }) => (history.records_with_links(next, next), next),
             links => (links, to),
         };
         match links {
@@ -476,7 +478,7 @@ impl<'a> JobFileWorker<'a> {
 
     /// The index up to which the files of read jobs must be removed.
     fn read_job_prune_target(&self) -> u64 {
-        self.options.history.read_job_visibility_floor().saturating_sub(1).min(self.known)
+        self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
     }
 
     /// Removes the next batch of files of pruned read jobs.
@@ -485,12 +487,12 @@ impl<'a> JobFileWorker<'a> {
         if self.reads_removed_to >= to {
             return Ok(());
         }
-        self.write_bounds()?;
-        let (links, to) = self.read_links(self.reads_removed_to + 1, to)?;
+        self.write_range_manifest()?;
+        let (links, to) = self.read_chain_links(self.reads_removed_to + 1, to)?;
         let mut removed = 0;
         for fields in links
             .iter()
-            .map(ChainedRecord::index_fields)
+            .map(RecordWithChainLink::index_fields)
             .filter(HistoryRecordIndexFields::is_read_job)
         {
             let Some(id) = fields.job_id() else { continue };
@@ -525,7 +527,7 @@ impl<'a> JobFileWorker<'a> {
         }
         if self.folder.should_prune() {
             let removed =
-                self.folder.enforce_limits(|files| self.bounds.raise_bound_past_files(files))?;
+                self.folder.enforce_limits(|files| self.bounds.exclude_files_from_range(files))?;
             self.metrics.pruned.fetch_add(removed, Relaxed);
         }
         Ok(())
@@ -597,7 +599,7 @@ impl<'a> JobFileWorker<'a> {
             return Ok(());
         }
         sync_file_system(&self.options.folder)?;
-        let files = self.backlog.done_through(self.known);
+        let files = self.backlog.written_up_to_index(self.known);
         self.options.handle.set_watermark(FILES_MARK, files);
         self.options.handle.set_watermark(LINES_MARK, self.lines.upto);
         self.options.handle.set_watermark(READS_MARK, self.reads_removed_to);
@@ -622,7 +624,7 @@ mod tests {
     use super::super::hash_chain_file;
     use super::*;
     use crate::history::fixture::{RecordGenerator, ScratchFolder as Scratch};
-    use crate::history::{self, RunningHistory};
+    use crate::history::{self, RunningHistoryStore};
     use std::os::unix::fs::PermissionsExt;
     use tiebeam::verify::verify_folder;
     use tiebeam_proto::record::ChainLink;
@@ -635,7 +637,7 @@ mod tests {
 
     fn spawn(
         scratch: &Scratch,
-        thread: &RunningHistory,
+        thread: &RunningHistoryStore,
         limits: JobFileLimits,
     ) -> JobFileWriterThread {
         let start = JobFileWriterOptions {
@@ -648,7 +650,7 @@ mod tests {
         JobFileWriterThread::spawn(start).unwrap()
     }
 
-    fn wait_caught_up(projection: &JobFileWriterThread, thread: &RunningHistory) {
+    fn wait_caught_up(projection: &JobFileWriterThread, thread: &RunningHistoryStore) {
         let newest = thread.history.newest_index();
         let metrics = &projection.metrics;
         let behind = || {
@@ -658,12 +660,13 @@ mod tests {
         eventually("the projection catches up", || !behind());
     }
 
-    fn projection_folder(thread: &RunningHistory) -> PathBuf {
+    fn projection_folder(thread: &RunningHistoryStore) -> PathBuf {
         thread.history.folder().parent().unwrap().join("jobs")
     }
 
-    fn open(scratch: &Scratch) -> RunningHistory {
-        RunningHistory::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None)).unwrap()
+    fn open(scratch: &Scratch) -> RunningHistoryStore {
+        RunningHistoryStore::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None))
+            .unwrap()
     }
 
     #[test]
@@ -696,7 +699,7 @@ mod tests {
         let scratch = Scratch::new();
         let mut maker = RecordGenerator::new();
         let thread = open(&scratch);
-        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        thread.handle.set_digest_chain_start(1, chain::GENESIS);
         maker.next_jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(100));
         wait_caught_up(&projection, &thread);
@@ -739,7 +742,7 @@ mod tests {
         let thread = open(&scratch);
         let records = maker.next_jobs(100);
         let hash = |at: usize| chain::from_text(&records[at - 1].link.this).unwrap();
-        thread.handle.set_second_chain_start(51, hash(50));
+        thread.handle.set_digest_chain_start(51, hash(50));
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
@@ -769,7 +772,7 @@ mod tests {
         let mut maker = RecordGenerator::new();
         let thread = open(&scratch);
         let records = maker.next_jobs(40);
-        thread.handle.set_second_chain_start(11, chain::from_text(&records[9].link.this).unwrap());
+        thread.handle.set_digest_chain_start(11, chain::from_text(&records[9].link.this).unwrap());
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         let run = || {
             let projection = spawn(&scratch, &thread, limits(1000));
@@ -793,7 +796,7 @@ mod tests {
         let scratch = Scratch::new();
         let mut maker = RecordGenerator::new();
         let thread = open(&scratch);
-        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        thread.handle.set_digest_chain_start(1, chain::GENESIS);
         maker.next_jobs(10).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
@@ -806,7 +809,7 @@ mod tests {
         spawn(&scratch, &thread, limits(1000)).stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.lines, report.problem_count), (10, 0), "{report:?}");
-        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        thread.handle.set_digest_chain_start(1, chain::GENESIS);
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
         projection.stop();
@@ -849,9 +852,9 @@ mod tests {
             segment_bytes: 1,
             ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
-        let thread = RunningHistory::spawn(&start).unwrap();
+        let thread = RunningHistoryStore::spawn(&start).unwrap();
         maker.next_jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
-        thread.handle.prune_below(301);
+        thread.handle.prune_read_jobs_below(301);
         thread.handle.allow_pruning_to(301);
         eventually("a segment is pruned", || thread.handle.metrics().pruned.load(Relaxed) > 0);
         let projection = spawn(&scratch, &thread, limits(1000));
@@ -871,10 +874,10 @@ mod tests {
             segment_bytes: 1,
             ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
-        let thread = RunningHistory::spawn(&start).unwrap();
+        let thread = RunningHistoryStore::spawn(&start).unwrap();
         for group in RecordGenerator::new().next_jobs(300).chunks(50) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-            thread.handle.sync_to(group[49].link.index).unwrap();
+            thread.handle.wait_until_durable(group[49].link.index).unwrap();
         }
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
@@ -888,7 +891,7 @@ mod tests {
         bytes[100] ^= 1;
         std::fs::write(&path, bytes).unwrap();
 
-        let thread = RunningHistory::spawn(&start).unwrap();
+        let thread = RunningHistoryStore::spawn(&start).unwrap();
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
         thread.handle.hide_read_jobs_below(201);
@@ -911,7 +914,7 @@ mod tests {
 
     /// Creates a history of 50 jobs with their files and lines. Returns it with the jobs directory
     /// and the day's directory.
-    fn project_fifty_jobs(scratch: &Scratch) -> (RunningHistory, PathBuf, PathBuf) {
+    fn project_fifty_jobs(scratch: &Scratch) -> (RunningHistoryStore, PathBuf, PathBuf) {
         let thread = open(scratch);
         let records = RecordGenerator::new().next_jobs(50);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
@@ -967,7 +970,7 @@ mod tests {
         let scratch = Scratch::new();
         let (thread, folder, day) = project_fifty_jobs(&scratch);
         let this = |index| {
-            let link = thread.history.chained_records(index, index).unwrap().pop();
+            let link = thread.history.records_with_links(index, index).unwrap().pop();
             link.map(|linked| linked.link.this)
         };
         let opened = |newest| {
@@ -1004,7 +1007,7 @@ mod tests {
         let source = open(&scratches[0]);
         let records = maker.next_jobs(300);
         records.iter().for_each(|record| source.handle.archive(record.clone()).unwrap());
-        source.handle.sync_to(300).unwrap();
+        source.handle.wait_until_durable(300).unwrap();
         let head = |at: usize| {
             let hash = tiebeam_proto::chain::from_text(&records[at - 1].link.this).unwrap();
             tiebeam_proto::chain::Head { index: at as u64, hash }
@@ -1020,12 +1023,12 @@ mod tests {
             scratches[1].path(),
             tiebeam_proto::chain::Head::EMPTY,
         );
-        let thread = RunningHistory::spawn(&start).unwrap();
-        let archive = |thread: &RunningHistory, range: std::ops::Range<usize>| {
+        let thread = RunningHistoryStore::spawn(&start).unwrap();
+        let archive = |thread: &RunningHistoryStore, range: std::ops::Range<usize>| {
             for record in &records[range] {
                 thread.handle.archive(record.clone()).unwrap();
             }
-            thread.handle.sync_to(thread.history.newest_index()).unwrap();
+            thread.handle.wait_until_durable(thread.history.newest_index()).unwrap();
         };
         archive(&thread, 0..50);
         let projection = spawn(&scratches[1], &thread, limits(1000));
@@ -1038,13 +1041,13 @@ mod tests {
         assert_eq!(verified(), (1, 50, 50));
 
         let start = history::HistoryOptions::for_recovery(scratches[1].path(), head(250));
-        let thread = RunningHistory::spawn(&start).unwrap();
+        let thread = RunningHistoryStore::spawn(&start).unwrap();
         let projection = spawn(&scratches[1], &thread, limits(120));
         archive(&thread, 250..300);
-        assert_eq!(thread.history.contiguous_to(50), 50);
+        assert_eq!(thread.history.last_index_before_gap(50), 50);
         assert_eq!(verified(), (1, 50, 50));
         let bytes = source.history.encode_backfill_batch(51, 200).unwrap();
-        thread.handle.backfill(&history::RecordBatch::decode(&bytes).unwrap()).unwrap();
+        thread.handle.backfill(&history::HistoryBackfillBatch::decode(&bytes).unwrap()).unwrap();
         wait_caught_up(&projection, &thread);
         let newest_first = verified();
         assert_eq!((newest_first.0, newest_first.1), (1, 300));
@@ -1109,8 +1112,11 @@ mod tests {
         let third = text("2026/11/22");
         let both = format!("{}\n{third}", second.lines().next().unwrap());
         std::fs::write(folder.join("2026/11/22/chain.jsonl"), both).unwrap();
-        assert_eq!(hash_chain_file::expired_days(&folder, 220).unwrap(), Vec::<PathBuf>::new());
-        assert_eq!(hash_chain_file::expired_days(&folder, 300).unwrap().len(), 2);
+        assert_eq!(
+            hash_chain_file::expired_day_directories(&folder, 220).unwrap(),
+            Vec::<PathBuf>::new()
+        );
+        assert_eq!(hash_chain_file::expired_day_directories(&folder, 300).unwrap().len(), 2);
         thread.stop().unwrap();
     }
 
@@ -1120,12 +1126,12 @@ mod tests {
         assert_eq!(due.add(1, 10, 100), 0);
         assert_eq!((due.pop_newest(), due.pop_newest()), (Some(10), Some(9)));
         assert_eq!(due.add(11, 12, 100), 0);
-        assert_eq!(due.done_through(12), 0);
+        assert_eq!(due.written_up_to_index(12), 0);
         assert_eq!(due.add(13, 14, 8), 4);
         assert_eq!(due.ranges, [(5, 8), (11, 14)]);
-        assert_eq!(due.done_through(14), 4);
+        assert_eq!(due.written_up_to_index(14), 4);
         let order: Vec<_> = std::iter::from_fn(|| due.pop_newest()).collect();
-        assert_eq!((order, due.done_through(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
+        assert_eq!((order, due.written_up_to_index(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
         for at in 0..5000 {
             due.add(20 + at * 3, 21 + at * 3, u64::MAX);
         }
@@ -1144,7 +1150,7 @@ mod tests {
         let scratch = Scratch::new();
         let thread = open(&scratch);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
-        thread.handle.sync_to(20_000).unwrap();
+        thread.handle.wait_until_durable(20_000).unwrap();
         let projection = spawn(&scratch, &thread, JobFileLimits::default());
         let begun = Instant::now();
         eventually_within(Duration::from_secs(600), "all files are written", || {

@@ -268,7 +268,7 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckRes
 fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     let after = applied.after;
     for job in after.running.iter().filter_map(|sequence| after.jobs.get(sequence)) {
-        let gone = job.open_commands().find(|open| !after.members.contains_key(&open.node));
+        let gone = job.unfinished_commands().find(|open| !after.members.contains_key(&open.node));
         require(gone.is_none(), (8, "commands_start_once"), || {
             let id = &job.record.job;
             let node = gone.map(|open| open.node);

@@ -12,7 +12,7 @@ use tiebeam_core::fixture::{self, single_node_state};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{
     Body, CancelJobProposal, JobPlan, JobSubmission, PlannedStateWrite, Proposal,
-    RaftProposalHeader, RequiredRights, SingleEntryJobProposal,
+    RaftProposalHeader, RequiredJobRights, SingleEntryJobProposal,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
@@ -389,7 +389,7 @@ fn invariants_14_and_16_a_forbidden_job_and_a_secret_are_found() {
     let mut next = step(&state, change(&state, "config_set", 2));
     let Body::RunOnce(run) = &mut next.proposal.body else { panic!("made above") };
     run.submission.needs =
-        Arc::new(RequiredRights { groups: vec!["root".into()], ..RequiredRights::default() });
+        Arc::new(RequiredJobRights { groups: vec!["root".into()], ..RequiredJobRights::default() });
     assert_eq!(violation_number(next.check(&mut ledger)), 14);
     let mut ledger = seeded_ledger().0;
     let disk = MemDisk::new();

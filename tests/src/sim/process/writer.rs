@@ -3,7 +3,7 @@
 use super::{Batch, Halt, Process, WriterTask, chain_head};
 use crate::sim::injected_bugs::InjectedBug;
 use tiebeam_core::state_snapshot as state_bytes;
-use tiebeam_replica::compaction::SnapshotPosition;
+use tiebeam_replica::compaction::SnapshotCompactionPoint;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{RaftLogWriteBatch, RaftNodeInput};
@@ -86,7 +86,8 @@ impl Process {
         }
         self.crash_point("install.snapshot.after")?;
         self.membership = meta.membership.clone();
-        let place = SnapshotPosition { index: meta.position.index, record: state.chain.index };
+        let place =
+            SnapshotCompactionPoint { index: meta.position.index, record: state.chain.index };
         self.prefix.on_snapshot_installed(place);
         self.offer(meta.clone(), body);
         Ok(Batch::Install(Box::new(state), meta.membership))

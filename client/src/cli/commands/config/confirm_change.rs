@@ -46,7 +46,7 @@ impl PreviewedConfigChange<'_> {
         }
         let diff = &dry_run_diff(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
-            session.print_note("nothing to change");
+            session.print_note_to_stderr("nothing to change");
             return Ok(CliExitStatus::Ok);
         }
         let expected = expected_revision(diff, self.path, last_change);
@@ -64,7 +64,7 @@ impl PreviewedConfigChange<'_> {
 
 /// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
 /// asks for confirmation first.
-pub(super) fn confirm_and_apply(
+pub(super) fn confirm_and_run_unversioned(
     session: &mut CliSession,
     job: &str,
     params: Value,

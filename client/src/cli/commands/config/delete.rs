@@ -14,7 +14,7 @@ pub struct ConfigDeleteCommand {
     #[arg(value_name = "PATH")]
     path: String,
     #[command(flatten)]
-    options: super::ChangeOptions,
+    options: super::ConfigChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,

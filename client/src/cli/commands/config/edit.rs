@@ -24,7 +24,7 @@ pub struct ConfigEditCommand {
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
     #[command(flatten)]
-    options: super::ChangeOptions,
+    options: super::ConfigChangeOptions,
 }
 
 impl ConfigEditCommand {
@@ -37,7 +37,7 @@ impl ConfigEditCommand {
         let after = run_editor(&file)?;
         if after == before {
             remove_temp_file(&file);
-            session.print_note("nothing to change");
+            session.print_note_to_stderr("nothing to change");
             return Ok(CliExitStatus::Ok);
         }
         let file_hint = format!("your text is kept in {}", file.display());
@@ -62,7 +62,7 @@ impl ConfigEditCommand {
         });
         match result {
             Ok(CliExitStatus::Ok) => remove_temp_file(&file),
-            _ => session.print_note(&file_hint),
+            _ => session.print_note_to_stderr(&file_hint),
         }
         result
     }

@@ -26,7 +26,7 @@ pub struct ConfigImportCommand {
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
     #[command(flatten)]
-    options: super::ChangeOptions,
+    options: super::ConfigChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -41,7 +41,7 @@ impl ConfigImportCommand {
             session.print_warnings(super::ambiguous_number_warnings(&text));
         }
         if !left_out.is_empty() {
-            session.print_note(&format!("not imported: {}", left_out.join(", ")));
+            session.print_note_to_stderr(&format!("not imported: {}", left_out.join(", ")));
         }
         // Send `nulls` only when needed, because an older master does not know this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };

@@ -52,7 +52,7 @@ enum ConfigSubcommand {
 
 /// The options of every subcommand that writes.
 #[derive(clap::Args, Clone, Debug)]
-struct ChangeOptions {
+struct ConfigChangeOptions {
     /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -61,8 +61,8 @@ struct ChangeOptions {
     confirm_within: Option<Duration>,
 }
 
-impl From<ChangeOptions> for StartOptions {
-    fn from(ChangeOptions { reason, confirm_within }: ChangeOptions) -> StartOptions {
+impl From<ConfigChangeOptions> for StartOptions {
+    fn from(ConfigChangeOptions { reason, confirm_within }: ConfigChangeOptions) -> StartOptions {
         StartOptions { reason, confirm_within, ..StartOptions::default() }
     }
 }
@@ -109,10 +109,10 @@ fn recheck_dry_run_diff(
 ) -> Result<(), CliError> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
     let plan = session.client()?.run(job, params, &dry)?.result_plan.unwrap_or_default();
-    check_same_diff(shown, &plan["diff"])
+    ensure_diff_unchanged(shown, &plan["diff"])
 }
 
-fn check_same_diff(shown: &Value, now: &Value) -> Result<(), CliError> {
+fn ensure_diff_unchanged(shown: &Value, now: &Value) -> Result<(), CliError> {
     if without_new_secret_digests(shown) == without_new_secret_digests(now) {
         return Ok(());
     }
@@ -148,8 +148,8 @@ fn params_without_nulls<const N: usize>(members: [(&str, Value); N]) -> Value {
 /// Prints the new revision on standard error.
 fn print_new_revision(session: &CliSession, result: &ResultObject) {
     match result.result_revision {
-        Some(revision) => session.print_note(&format!("revision {revision}")),
-        None => session.print_note("nothing to change"),
+        Some(revision) => session.print_note_to_stderr(&format!("revision {revision}")),
+        None => session.print_note_to_stderr("nothing to change"),
     }
 }
 
@@ -167,9 +167,9 @@ mod tests {
     #[test]
     fn changed_diff_is_a_conflict() {
         let shown = json!([{"op": "replace", "path": "app/a", "old": 2, "value": 1}]);
-        assert!(check_same_diff(&shown, &shown).is_ok());
+        assert!(ensure_diff_unchanged(&shown, &shown).is_ok());
         let now = json!([{"op": "replace", "path": "app/a", "old": 3, "value": 1}]);
-        let refused = check_same_diff(&shown, &now).unwrap_err();
+        let refused = ensure_diff_unchanged(&shown, &now).unwrap_err();
         assert_eq!(refused.exit_status(), CliExitStatus::JobFailed);
         assert!(refused.to_string().contains("nothing was done"), "{refused}");
 
@@ -179,7 +179,10 @@ mod tests {
             json!([{"op": "replace", "path": "app/a", "old": old, "value": value}])
         };
         let shown = sealed("sha256:01", "sha256:02");
-        assert!(check_same_diff(&shown, &sealed("sha256:01", "sha256:03")).is_ok(), "sealed anew");
-        assert!(check_same_diff(&shown, &sealed("sha256:04", "sha256:02")).is_err());
+        assert!(
+            ensure_diff_unchanged(&shown, &sealed("sha256:01", "sha256:03")).is_ok(),
+            "sealed anew"
+        );
+        assert!(ensure_diff_unchanged(&shown, &sealed("sha256:04", "sha256:02")).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! `tiebeam config rollback`: restores an old revision as a new one.
 
-use super::confirm_change::confirm_and_apply;
+use super::confirm_change::confirm_and_run_unversioned;
 use super::params_without_nulls;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -23,7 +23,7 @@ pub struct ConfigRollbackCommand {
     #[arg(value_name = "PATH")]
     path: Option<String>,
     #[command(flatten)]
-    options: super::ChangeOptions,
+    options: super::ConfigChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -34,6 +34,12 @@ impl ConfigRollbackCommand {
         let params =
             params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
-        confirm_and_apply(session, "config_rollback", params, question, &self.options.into())
+        confirm_and_run_unversioned(
+            session,
+            "config_rollback",
+            params,
+            question,
+            &self.options.into(),
+        )
     }
 }

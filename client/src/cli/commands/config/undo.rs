@@ -1,6 +1,6 @@
 //! `tiebeam config undo`: reverts the change of one revision.
 
-use super::confirm_change::confirm_and_apply;
+use super::confirm_change::confirm_and_run_unversioned;
 use super::params_without_nulls;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -19,7 +19,7 @@ pub struct ConfigUndoCommand {
     #[arg(value_name = "JOB|REVISION")]
     change: String,
     #[command(flatten)]
-    options: super::ChangeOptions,
+    options: super::ConfigChangeOptions,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -33,7 +33,7 @@ impl ConfigUndoCommand {
         };
         let question = (!self.yes).then_some("Take it back?");
         let params = params_without_nulls([("revision", json!(revision))]);
-        confirm_and_apply(session, "config_undo", params, question, &self.options.into())
+        confirm_and_run_unversioned(session, "config_undo", params, question, &self.options.into())
     }
 }
 

@@ -1,17 +1,17 @@
 //! `tiebeam plugin`: creates, checks, tries and installs plug-ins.
 
-mod folder;
+mod read_and_pack;
 mod scaffold;
 mod trial_run;
 
 use super::result_printer;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::byte_counts::TransferProgressBar;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::sizes_and_transfer_bar::TransferProgressBar;
 use crate::cli::session::CliSession;
-use folder::PluginFolder;
+use read_and_pack::PluginFolder;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ enum PluginSubcommand {
         name: String,
         /// The language of the job's program
         #[arg(long, value_enum, default_value = "sh")]
-        language: scaffold::Language,
+        language: scaffold::PluginScaffoldLanguage,
     },
     /// Check a plug-in's folder, without a cluster
     Check {

@@ -8,7 +8,7 @@ use std::path::Path;
 use tiebeam_proto::plugin::{MANIFEST_FILE, check_plugin_name};
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
-pub(super) enum Language {
+pub(super) enum PluginScaffoldLanguage {
     Sh,
     Python,
 }
@@ -45,14 +45,14 @@ with open(os.environ["TIEBEAM_RESULT"], "w") as result:
     json.dump({"output": f"hello, {who}, from {call['node']['name']}"}, result)
 "#;
 
-pub(super) fn create(name: &str, language: Language) -> Result<(), CliError> {
+pub(super) fn create(name: &str, language: PluginScaffoldLanguage) -> Result<(), CliError> {
     check_plugin_name(name).map_err(CliError::usage)?;
     let folder = Path::new(name);
     let failed = |source| CliError::File { what: "create", path: folder.to_owned(), source };
     fs::create_dir(folder).map_err(failed)?;
     let program = match language {
-        Language::Sh => SH,
-        Language::Python => PYTHON,
+        PluginScaffoldLanguage::Sh => SH,
+        PluginScaffoldLanguage::Python => PYTHON,
     };
     let manifest = MANIFEST.replace("NAME", name);
     for (file, mode, text) in [(MANIFEST_FILE, 0o666, manifest.as_str()), ("hello", 0o777, program)]

@@ -1,6 +1,6 @@
 //! `tiebeam plugin run`: installs a plug-in in a new `tiebeamd dev` of one node, and runs a job.
 
-use super::folder::PluginFolder;
+use super::read_and_pack::PluginFolder;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use serde_json::json;
@@ -12,12 +12,12 @@ use tiebeam_proto::RpcError;
 /// The id of the first node of `tiebeamd dev`.
 const NODE: u32 = 11;
 
-fn shell_line(words: &[&str]) -> String {
+fn quote_shell_command(words: &[&str]) -> String {
     Vec::from_iter(words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")))).join(" ")
 }
 
 /// The labels that make the one node match these selectors.
-fn labels_for(selectors: &[String]) -> serde_json::Map<String, serde_json::Value> {
+fn labels_matching_selectors(selectors: &[String]) -> serde_json::Map<String, serde_json::Value> {
     let label = |selector: &String| {
         let group = selector.strip_prefix("group:").map(|group| ("group", group));
         group.or(selector.split_once('=')).map(|(key, value)| (key.to_owned(), json!(value)))
@@ -40,15 +40,17 @@ pub(super) fn run(
     let failed = |what| move |source| CliError::Terminal { what, source };
     let own = std::env::current_exe().map_err(failed("find this program"))?;
     let client = own.to_string_lossy();
-    let mut lines = vec![shell_line(&[&client, "plugin", "add", "--", &folder.to_string_lossy()])];
-    let labels = labels_for(&selectors);
+    let mut lines =
+        vec![quote_shell_command(&[&client, "plugin", "add", "--", &folder.to_string_lossy()])];
+    let labels = labels_matching_selectors(&selectors);
     if !labels.is_empty() {
         let params = json!({"nid": NODE, "set": labels}).to_string();
-        lines.push(shell_line(&[&client, "exec", "node_label", "-A", &params]));
+        lines.push(quote_shell_command(&[&client, "exec", "node_label", "-A", &params]));
     }
     let mut call = vec![&*client, "exec", job];
     call.extend(is_json.then_some("-j").into_iter().chain(params.iter().map(String::as_str)));
-    let script = format!("{} >/dev/null && {}", lines.join(" >/dev/null && "), shell_line(&call));
+    let script =
+        format!("{} >/dev/null && {}", lines.join(" >/dev/null && "), quote_shell_command(&call));
     let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
     let listen = free.map_err(failed("find a free port"))?.to_string();
     let beside = own.with_file_name("tiebeamd");

@@ -3,7 +3,7 @@
 
 use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
-use crate::firmware::bmc_inventory::FirmwareItem;
+use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use crate::firmware::image::FirmwareComponentKind;
 use crate::probe_protocol::BmcSystem;
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum IdracGeneration {
+enum IdracVendorProfile {
     V8,
     V9,
     V10,
 }
 
-pub const IDRAC_9: &dyn VendorProfile = &IdracGeneration::V9;
+pub const IDRAC_9: &dyn VendorProfile = &IdracVendorProfile::V9;
 
 pub fn detect_idrac_profile(
     resources: VendorDetectionResources<'_>,
@@ -29,9 +29,9 @@ pub fn detect_idrac_profile(
     // The manager's model begins with the server's generation: "15G Monolithic".
     let model = resources.manager["Model"].as_str().unwrap_or_default();
     Some(match model.split_once('G').and_then(|(number, _)| number.parse::<u8>().ok()) {
-        Some(..=13) => &IdracGeneration::V8,
-        Some(17..) => &IdracGeneration::V10,
-        _ => &IdracGeneration::V9,
+        Some(..=13) => &IdracVendorProfile::V8,
+        Some(17..) => &IdracVendorProfile::V10,
+        _ => &IdracVendorProfile::V9,
     })
 }
 
@@ -40,12 +40,12 @@ fn split_inventory_id(id: &str) -> (&str, &str) {
     id.split_once('-').unwrap_or(("", id))
 }
 
-impl VendorProfile for IdracGeneration {
+impl VendorProfile for IdracVendorProfile {
     fn name(&self) -> &'static str {
         match self {
-            IdracGeneration::V8 => "Dell iDRAC 8",
-            IdracGeneration::V9 => "Dell iDRAC 9",
-            IdracGeneration::V10 => "Dell iDRAC 10",
+            IdracVendorProfile::V8 => "Dell iDRAC 8",
+            IdracVendorProfile::V9 => "Dell iDRAC 9",
+            IdracVendorProfile::V10 => "Dell iDRAC 10",
         }
     }
 
@@ -73,7 +73,7 @@ impl VendorProfile for IdracGeneration {
         }
     }
 
-    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareItem) {
+    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareInventoryItem) {
         let own = &resource["Oem"]["Dell"]["DellSoftwareInventory"];
         let ids: Option<Vec<String>> =
             PCI_KEYS.iter().map(|key| sanitized_string(&own[key])).collect();
@@ -94,16 +94,16 @@ impl VendorProfile for IdracGeneration {
         };
     }
 
-    fn update_obstacle(&self, protocols: &[String]) -> Option<&'static str> {
+    fn reason_update_unsupported(&self, protocols: &[String]) -> Option<&'static str> {
         let has_http = protocols.iter().any(|protocol| protocol == "HTTP");
-        (*self == IdracGeneration::V8 && !has_http).then_some(
+        (*self == IdracVendorProfile::V8 && !has_http).then_some(
             "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
              the protocol HTTP",
         )
     }
 
     /// No target is sent, because a Dell package specifies its own targets.
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {
@@ -114,7 +114,7 @@ impl VendorProfile for IdracGeneration {
         true
     }
 
-    fn staged_components(&self) -> &'static [FirmwareComponentKind] {
+    fn components_flashed_on_reboot(&self) -> &'static [FirmwareComponentKind] {
         &[FirmwareComponentKind::Psu]
     }
 
@@ -180,7 +180,7 @@ impl VendorProfile for IdracGeneration {
         resources: VendorDetectionResources<'_>,
         force: bool,
     ) -> Option<(String, Value)> {
-        let manager = resources.manager_path().filter(|_| *self != IdracGeneration::V8)?;
+        let manager = resources.manager_path().filter(|_| *self != IdracVendorProfile::V8)?;
         let action = "Oem/Dell/DellJobService/Actions/DellJobService.DeleteJobQueue";
         let jobs = if force { "JID_CLEARALL_FORCE" } else { "JID_CLEARALL" };
         Some((format!("{}/{action}", manager.trim_end_matches('/')), json!({"JobID": jobs})))

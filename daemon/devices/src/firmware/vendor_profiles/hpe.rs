@@ -3,7 +3,7 @@
 use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
-use crate::firmware::bmc_inventory::FirmwareItem;
+use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ impl VendorProfile for IloVendorProfile {
             .filter(|state| ["Reset", "InPost"].contains(&&**state))
     }
 
-    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareItem) {
+    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareInventoryItem) {
         let own = &resource["Oem"]["Hpe"];
         item.other_ids = json_array_strings(&own["Targets"])
             .take(16)
@@ -39,7 +39,7 @@ impl VendorProfile for IloVendorProfile {
     }
 
     /// No target is sent, because an HPE package specifies its own targets.
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {

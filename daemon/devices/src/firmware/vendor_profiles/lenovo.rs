@@ -19,7 +19,7 @@ impl VendorProfile for XccVendorProfile {
 
     /// The XCC determines the update target from the image file, and flashes its primary bank by
     /// default.
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {

@@ -14,7 +14,7 @@ mod supermicro;
 #[cfg(test)]
 mod tests;
 
-use super::bmc_inventory::FirmwareItem;
+use super::bmc_inventory::FirmwareInventoryItem;
 use super::bmc_task::BmcTask;
 use super::image::FirmwareComponentKind;
 use crate::check_result::sanitized_string;
@@ -104,7 +104,7 @@ pub trait VendorProfile: Sync {
     }
 
     /// Adds the details from the vendor's OEM extensions to `item`.
-    fn add_oem_item_details(&self, _resource: &Value, _item: &mut FirmwareItem) {}
+    fn add_oem_item_details(&self, _resource: &Value, _item: &mut FirmwareInventoryItem) {}
 
     /// The paths of inventory items that are listed but not running.
     fn inactive_item_paths(&self, _manager: &Value, _items: &[(String, Value)]) -> Vec<String> {
@@ -112,7 +112,7 @@ pub trait VendorProfile: Sync {
     }
 
     /// The reason why the BMC cannot accept an image, if the standard fields do not show it.
-    fn update_obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
+    fn reason_update_unsupported(&self, _protocols: &[String]) -> Option<&'static str> {
         None
     }
 
@@ -120,7 +120,7 @@ pub trait VendorProfile: Sync {
     ///
     /// # Errors
     /// The item cannot be specified as a target on this BMC.
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {
@@ -137,7 +137,7 @@ pub trait VendorProfile: Sync {
 
     /// The kinds of components that normally need no restart, but that this vendor's BMC flashes
     /// only during a host restart.
-    fn staged_components(&self) -> &'static [FirmwareComponentKind] {
+    fn components_flashed_on_reboot(&self) -> &'static [FirmwareComponentKind] {
         &[]
     }
 
@@ -180,7 +180,7 @@ impl VendorProfile for GenericRedfishProfile {
         dell::IDRAC_9.should_read_item(id, all)
     }
 
-    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareItem) {
+    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareInventoryItem) {
         dell::IDRAC_9.add_oem_item_details(resource, item);
     }
 

@@ -40,7 +40,7 @@ impl VendorProfile for OpenBmcVendorProfile {
 
     /// All builds accept the manager as the target for a BMC image. Any other target must be an
     /// inventory item.
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {

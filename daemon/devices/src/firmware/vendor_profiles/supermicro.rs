@@ -3,7 +3,7 @@
 
 use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
-use crate::firmware::bmc_inventory::{FirmwareItem, resource_id};
+use crate::firmware::bmc_inventory::{FirmwareInventoryItem, resource_id};
 use serde_json::{Value, json};
 
 /// The id prefixes of firmware copies that the BMC lists but maintains by itself.
@@ -24,11 +24,11 @@ impl VendorProfile for SupermicroVendorProfile {
         "Supermicro"
     }
 
-    fn add_oem_item_details(&self, _resource: &Value, item: &mut FirmwareItem) {
+    fn add_oem_item_details(&self, _resource: &Value, item: &mut FirmwareInventoryItem) {
         item.is_fixed |= COPY_PREFIXES.iter().any(|copy| item.id.starts_with(copy));
     }
 
-    fn update_target_parameters(
+    fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,
     ) -> Result<Value, String> {

@@ -56,7 +56,7 @@ fn update_targets_use_the_vendor_format() {
         let item_path = &format!("{ITEMS}/{id}");
         let parameters = with_profile(&all, |profile, resources| {
             let item = &Value::Null;
-            profile.update_target_parameters(FirmwareTransferInputs {
+            profile.build_update_target_parameters(FirmwareTransferInputs {
                 resources,
                 item_path,
                 item,

@@ -5,7 +5,7 @@ use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
 use crate::node_batches::{self, RollingNodeBatchLimits};
-use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitsAndDeviceAction};
+use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitScope};
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
@@ -54,7 +54,7 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     has_preview: true,
     deadline_s: Some(DURATION_MAX_S),
     since_level: feature_level::ACTS,
-    targets: shared_params::device_targets,
+    targets: shared_params::resolve_job_targets,
     ..JobDeclaration::ACT
 };
 
@@ -218,13 +218,13 @@ pub(crate) fn action_permit_scope(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
-) -> JobPermitsAndDeviceAction {
+) -> JobPermitScope {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
     // A caller without permits (delegated rights) gets no authorization here, unless the caller may
     // issue permits or the call names one device. Such a call may be a child job, which always
     // targets one device and inherits its parent job's permits.
     if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
-        return JobPermitsAndDeviceAction::default();
+        return JobPermitScope::default();
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
@@ -232,7 +232,7 @@ pub(crate) fn action_permit_scope(
     let Some((call, devices)) =
         call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
-        return JobPermitsAndDeviceAction::default();
+        return JobPermitScope::default();
     };
     let aim =
         devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
@@ -243,7 +243,7 @@ pub(crate) fn action_permit_scope(
                 member: entry.node.filter(|_| call.is_disruptive()),
             }
         });
-    JobPermitsAndDeviceAction { permits: call.covering_permits(&rights, &devices), aim, paid: None }
+    JobPermitScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
 fn check_devices_support_action(

@@ -1,8 +1,8 @@
 //! The dry run of a device action. It only probes the devices, and describes the planned steps in
 //! one line for each.
 
+use super::action_context::DeviceActionContext;
 use super::action_params::{DeviceActionKind, DeviceActionParams};
-use super::device_handle::DeviceActionContext;
 use super::{multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};

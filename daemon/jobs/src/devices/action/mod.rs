@@ -9,9 +9,9 @@
 //! that affects a decision is therefore memoized, and the keys of memoized values and commands must
 //! stay stable across versions.
 
+pub(crate) mod action_context;
 pub(crate) mod action_params;
 mod action_result;
-pub(crate) mod device_handle;
 mod dry_run;
 pub(crate) mod multi_device;
 pub(crate) mod preconditions;
@@ -25,9 +25,9 @@ pub(crate) use preconditions::restart_limit_reason;
 
 use super::{access_rights, shared_params as device_params};
 use crate::{JobError, Run};
+use action_context::DeviceActionContext;
 use action_params::{DeviceActionKind, DeviceActionParams};
 use action_result::DeviceActionOutput;
-use device_handle::DeviceActionContext;
 use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -38,7 +38,7 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let call = DeviceActionParams::parse(run.params())?;
     let chosen = || {
         device_params::selected_devices(
-            &access_rights::visible_registry(&state, run.principal()),
+            &access_rights::visible_registry(&state, run.caller_and_time()),
             run.params(),
         )
     };
@@ -51,14 +51,14 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&state.config);
     let device = device_params::selected_devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
-    let registry = registry.retain_pdu_neighbors(&device);
+    let registry = registry.retain_devices_sharing_pdus(&device);
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     let mut job_output = DeviceActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
         // If a request may already have been sent to the device, report `Failed` instead of
         // `Declined`, because `Declined` tells callers that nothing was done.
-        Err(Outcome::Declined) if machine.current_job()?.has_device_request_intent() => {
+        Err(Outcome::Declined) if machine.current_job()?.has_logged_device_request() => {
             Outcome::Failed
         }
         other => other.err().unwrap_or(Outcome::Ok),
@@ -79,7 +79,7 @@ async fn run_single_device_action(
     machine: &DeviceActionContext<'_>,
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
-    preconditions::admit_action(machine).await?;
+    preconditions::check_preconditions_once(machine).await?;
     let acted = async {
         slurm_drain::drain_if_requested(machine).await?;
         match &machine.call.verb {

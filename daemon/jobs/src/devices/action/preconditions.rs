@@ -1,7 +1,7 @@
 //! The preconditions of an action. Some are checked once, and some before each request.
 
+use super::action_context::{DeviceActionContext, failed_check_to_job_error};
 use super::action_params::DeviceActionKind;
-use super::device_handle::{DeviceActionContext, failed_check_to_job_error};
 use super::{quorum_guard, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
@@ -44,7 +44,9 @@ pub(crate) fn restart_limit_reason(
 
 /// Checks the preconditions of a device action once per job, and records which advice rule
 /// recommended the action, if any.
-pub(crate) async fn admit_action(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+pub(crate) async fn check_preconditions_once(
+    machine: &DeviceActionContext<'_>,
+) -> Result<(), JobError> {
     let DeviceActionContext { run, registry, call, device, .. } = machine;
     let job = machine.current_job()?;
     let member = device.entry.node.filter(|_| call.is_disruptive());
@@ -106,8 +108,8 @@ pub(crate) fn check_permit_covers_device(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
-    let caller = machine.run.principal();
-    if state.may_issue_permits(caller.user) || machine.current_job()?.has_device_request_intent() {
+    let caller = machine.run.caller_and_time();
+    if state.may_issue_permits(caller.user) || machine.current_job()?.has_logged_device_request() {
         return Ok(());
     }
     let rights = CallerDevicePermits::for_caller(
@@ -175,7 +177,7 @@ pub(crate) async fn in_use_reason(
 /// undeclared cluster node.
 async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
     let mut report = machine.probe_once(DeviceProbeKind::Machine, &[DeviceCheck::Bmc]).await?;
-    quorum_guard::check_cluster_node_declared(machine, &report)?;
+    quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
     let needs_bmc = machine.call.job == "device_power";
     if let Some(failure) = report
         .failures()
@@ -225,7 +227,7 @@ pub(crate) async fn check_before_send(machine: &DeviceActionContext<'_>) -> Resu
     check_permit_covers_device(machine)?;
     quorum_guard::prepare_node_outage(machine).await?;
     let job = machine.current_job()?;
-    if !job.has_device_request_intent()
+    if !job.has_logged_device_request()
         && machine.now_s() >= job.submitted_us / 1_000_000 + RECHECK_AFTER_S
     {
         check_not_in_use(machine).await?;

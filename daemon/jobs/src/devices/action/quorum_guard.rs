@@ -1,10 +1,10 @@
 //! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
 //! time, and the primaries of databases leave them first.
 
+use super::action_context::DeviceActionContext;
 use super::action_params::DeviceActionKind;
-use super::device_handle::DeviceActionContext;
 use crate::JobError;
-use crate::database_switchover::DatabasesOnNode;
+use crate::database_switchover::NodeDatabaseEvacuation;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -27,10 +27,10 @@ pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
 
-fn affected_databases<'a>(machine: &DeviceActionContext<'a>) -> Option<DatabasesOnNode<'a>> {
+fn affected_databases<'a>(machine: &DeviceActionContext<'a>) -> Option<NodeDatabaseEvacuation<'a>> {
     let node = affected_cluster_node(machine)?;
     let remedy = (!machine.call.is_forced).then_some("bring a standby back, or use db_stop");
-    Some(DatabasesOnNode { run: machine.run, node, stops_instances: true, remedy })
+    Some(NodeDatabaseEvacuation { run: machine.run, node, stops_instances: true, remedy })
 }
 
 /// Declines the job if a database would take no writes while the device is down. Returns the names
@@ -39,14 +39,14 @@ pub(crate) async fn check_databases_survive(
     machine: &DeviceActionContext<'_>,
 ) -> Result<Vec<String>, JobError> {
     match affected_databases(machine) {
-        Some(databases) => databases.check().await,
+        Some(databases) => databases.check_all_stay_writable().await,
         None => Ok(Vec::new()),
     }
 }
 
 /// Declines the job if the device appears to be a cluster node but its registry entry's `node`
 /// field does not name that node. Without the field, the action would skip the quorum check.
-pub(crate) fn check_cluster_node_declared(
+pub(crate) fn refuse_undeclared_cluster_node(
     machine: &DeviceActionContext<'_>,
     report: &DeviceCheckReport,
 ) -> Result<(), JobError> {
@@ -58,7 +58,7 @@ pub(crate) fn check_cluster_node_declared(
         let member = state.config.redacted_value(&State::node_path(*node)).unwrap_or_default();
         let facts = machine.run.cluster().node_facts(*node);
         if let Some(sign) =
-            node_identifying_attribute(machine.device, report, &member, &facts["machine"])
+            attribute_matching_node(machine.device, report, &member, &facts["machine"])
         {
             return Err(JobError::Declined(format!(
                 "by its {sign} it is a node of this cluster; run device_set with `node: {node}`"
@@ -69,7 +69,7 @@ pub(crate) fn check_cluster_node_declared(
 }
 
 /// The attribute (UUID, address or name) that identifies the device as this cluster node, if any.
-fn node_identifying_attribute(
+fn attribute_matching_node(
     device: &Device,
     report: &DeviceCheckReport,
     member: &Value,
@@ -108,7 +108,7 @@ pub(crate) fn check_quorum_survives(
         .acts
         .values()
         .flatten()
-        .filter_map(|act| act.member_at_risk(world.clock().cluster_time_us()));
+        .filter_map(|act| act.node_at_risk_of_outage(world.clock().cluster_time_us()));
     let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
     let is_available = |node: &&u32| {
         **node != own
@@ -143,7 +143,9 @@ pub(crate) async fn confirm_quorum_survives(
         let voters = state.voters().map(|(node, _)| node);
         check_quorum_survives(
             machine,
-            &Vec::from_iter(voters.filter(|node| !world.cluster().seen_since(*node, since_us))),
+            &Vec::from_iter(
+                voters.filter(|node| !world.cluster().heard_from_node_since(*node, since_us)),
+            ),
         )
     };
     machine.wait_briefly_until(|| check().is_ok()).await;
@@ -173,7 +175,7 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
         }
     }
     confirm_quorum_survives(machine).await?;
-    databases.switch_over(&[]).await?;
+    databases.move_primaries_away(&[]).await?;
     step_down_if_affected(machine).await
 }
 
@@ -192,7 +194,7 @@ pub(crate) async fn step_down_if_affected(
 /// Waits until the master sees the affected cluster node in its expected state: ready again, or
 /// offline after a power-off. The job holds the `nodes` lock meanwhile.
 pub(crate) async fn wait_for_node_state(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    let has_acted = machine.current_job()?.has_device_request_intent();
+    let has_acted = machine.current_job()?.has_logged_device_request();
     let Some(node) = affected_cluster_node(machine).filter(|_| has_acted) else { return Ok(()) };
     let world = machine.run.world();
     let is_off = matches!(machine.call.verb, DeviceActionKind::SetPower(_));

@@ -1,17 +1,17 @@
 //! Restarts a machine by trying increasingly forceful methods (escalation steps) until the machine
 //! is up again. Each step polls the machine, sends a restart request and watches the result.
 
-use super::action_result::DeviceActionOutput;
-use super::device_handle::{
+use super::action_context::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY, RESTORE_POLICY,
 };
+use super::action_result::DeviceActionOutput;
 use super::{preconditions, quorum_guard, set_power};
 use crate::JobError;
 use serde_json::json;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::machine_status::{self, MachineStatus};
-use tiebeam_devices::restart_watch::{DeviceRestartOutcome, DeviceRestartTracker};
+use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
 
 /// An escalation step whose request may have reached the machine.
 struct DeviceRestartAttempt {
@@ -69,7 +69,7 @@ async fn prepare_outage_and_probe(
     machine: &DeviceActionContext<'_>,
 ) -> Result<MachineStatus, JobError> {
     preconditions::wait_until_bmc_idle(machine).await?;
-    if !machine.current_job()?.has_device_request_intent() {
+    if !machine.current_job()?.has_logged_device_request() {
         quorum_guard::prepare_node_outage(machine).await?;
     }
     Ok(MachineStatus::from_report(
@@ -89,7 +89,9 @@ impl DeviceRestartEscalation<'_> {
             } else {
                 rung.to_string()
             };
-            if self.has_recovered_late(&key).await? || Box::pin(self.try_step(rung, key)).await? {
+            if self.has_previous_step_worked(&key).await?
+                || Box::pin(self.try_step(rung, key)).await?
+            {
                 return Ok(());
             }
             if self.last.is_some() && self.status.has_ssh_key_problem() {
@@ -112,12 +114,12 @@ impl DeviceRestartEscalation<'_> {
 
     /// Polls before the next escalation step. Returns true if the previous step has worked after
     /// all.
-    async fn has_recovered_late(&mut self, key: &str) -> Result<bool, JobError> {
+    async fn has_previous_step_worked(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
         let poll = async { Ok((prepare_outage_and_probe(machine).await?, machine.now_s())) };
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
-        let is_back = last.rebuild_restart_watch(machine, at_s).process_poll(&status, 0)
+        let is_back = last.rebuild_restart_tracker(machine, at_s).process_poll(&status, 0)
             == Some(DeviceRestartOutcome::Up);
         if is_back {
             *self.job_output = last.success_output(machine, at_s);
@@ -210,7 +212,7 @@ impl DeviceRestartEscalation<'_> {
         let may_be_off = self.is_left_off || !feeds.is_empty();
         if let Ok((DeviceRestartOutcome::Off, ..)) = watched {
             self.is_left_off = true;
-            set_power::restore_power(machine, key).await?;
+            set_power::power_back_on(machine, key).await?;
             watched = attempt.poll_until_outcome(machine, 2).await;
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
             // A stopping job cannot poll any more, so send a power-on request without reading the
@@ -276,7 +278,7 @@ impl DeviceRestartAttempt {
         machine.run.world().recorded_value(&self.first_seen_down_key())?.as_u64()
     }
 
-    fn rebuild_restart_watch<'a>(
+    fn rebuild_restart_tracker<'a>(
         &'a self,
         machine: &'a DeviceActionContext<'_>,
         since_s: u64,
@@ -304,7 +306,7 @@ impl DeviceRestartAttempt {
             machine.memoize_cluster_time(&self.first_seen_down_key()).await?;
         }
         let since_s = machine.memoize_cluster_time(&format!("{}-since-{nth}", self.key)).await?;
-        let mut watch = self.rebuild_restart_watch(machine, since_s);
+        let mut watch = self.rebuild_restart_tracker(machine, since_s);
         let is_by_bmc =
             matches!(&self.step, DeviceActionRequest::Cycle { feeds, .. } if feeds.is_empty());
         watch.may_be_off = is_by_bmc && self.sent != DeviceRequestDelivery::Complete && nth == 1;

@@ -1,7 +1,7 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
+use super::action_context::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
 use super::action_result::DeviceActionOutput;
-use super::device_handle::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
 use super::preconditions;
 use crate::JobError;
 use serde_json::json;

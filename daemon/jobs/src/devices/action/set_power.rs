@@ -1,11 +1,11 @@
 //! Sets a device's power state. Success is decided by reading the state afterwards, never by the
 //! BMC's response.
 
-use super::action_result::DeviceActionOutput;
-use super::device_handle::{
+use super::action_context::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
     failed_check_to_job_error,
 };
+use super::action_result::DeviceActionOutput;
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ pub(super) async fn set_power(
 
 /// Powers on a machine that an escalation step left off, without checking preconditions. `key`
 /// identifies that step.
-pub(super) async fn restore_power(
+pub(super) async fn power_back_on(
     machine: &DeviceActionContext<'_>,
     key: &str,
 ) -> Result<(), JobError> {

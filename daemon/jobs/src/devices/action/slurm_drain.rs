@@ -1,10 +1,10 @@
 //! Drains a machine in Slurm before an action, and resumes it afterwards.
 
-use super::action_params::DURATION_MAX_S;
-use super::device_handle::{
+use super::action_context::{
     DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY, GAVE_UP_KEY,
     RESTORE_POLICY,
 };
+use super::action_params::DURATION_MAX_S;
 use super::{preconditions, quorum_guard};
 use crate::JobError;
 use crate::devices::probe_requests;
@@ -56,7 +56,7 @@ impl DeviceSlurmStatus {
     pub fn has_jobs(&self) -> bool {
         // Check the node state too, because `PrivateData=jobs` hides other users' jobs from
         // `squeue`.
-        self.jobs > 0 || slurm_node_state::has_visible_jobs(&self.state)
+        self.jobs > 0 || slurm_node_state::indicates_running_jobs(&self.state)
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn query_slurm_status(
         counts_jobs: true,
         ..DevicePollRequest::default()
     };
-    let via = probe_requests::slurm_query_selectors(&entry.via_selectors());
+    let via = probe_requests::slurm_query_node_selectors(&entry.gateway_node_selectors());
     let (member, nodes) =
         probe_requests::send_probe_returning_node(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
@@ -215,7 +215,7 @@ pub(crate) async fn revert_drain(
     error: &JobError,
 ) -> Result<(), JobError> {
     let job = machine.current_job()?;
-    if job.has_device_request_intent()
+    if job.has_logged_device_request()
         || job.command_by_key("drain-1").is_none()
         || error.outcome() == Outcome::Indeterminate
     {

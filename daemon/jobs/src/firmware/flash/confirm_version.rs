@@ -2,9 +2,9 @@
 
 use super::super::inventory::BmcSystemAndFirmware;
 use super::super::out_of_service;
-use super::super::poll_count_timeout::PollTimer;
+use super::super::poll_timer::PollTimer;
+use super::flash_state::FirmwareFlashState;
 use super::restart;
-use super::shared_state::FirmwareFlashState;
 use crate::JobError;
 use crate::devices::action::quorum_guard;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
@@ -53,7 +53,7 @@ pub async fn wait_for_vcenter_reconnect(
     }
     let wait = operation.start_poll_timer();
     let connected = async {
-        while !wait.has_lasted_s(machine.device.entry.boot_timeout_s())
+        while !wait.has_elapsed_seconds(machine.device.entry.boot_timeout_s())
             && !out_of_service::poll_vcenter_host(machine)
                 .await?
                 .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
@@ -100,13 +100,13 @@ async fn unconfirmed_reason(
 /// Fails if a restarted cluster node stays down for longer than its boot timeout (`up_s`). The job
 /// must not wait longer, because it holds the `nodes` lock, which `node_remove` needs to remove a
 /// dead machine.
-fn check_node_downtime(
+fn fail_if_node_overdue(
     operation: &FirmwareFlashState<'_>,
     downtime: PollTimer<'_>,
     why: &str,
 ) -> Result<(), JobError> {
     let machine = operation.machine;
-    let is_late = downtime.has_lasted_s(machine.device.entry.boot_timeout_s());
+    let is_late = downtime.has_elapsed_seconds(machine.device.entry.boot_timeout_s());
     match is_late && operation.was_down && quorum_guard::affected_cluster_node(machine).is_some() {
         true => {
             Err(JobError::Indeterminate(format!("it is a cluster node, and up_s is over: {why}")))
@@ -142,13 +142,13 @@ async fn poll_stable_version(
             powered = operation.start_poll_timer();
         } else if may_power_on
             && should_be_powered_on(operation)
-            && powered.has_lasted_polls(AGREEING_POLLS)
+            && powered.has_elapsed_poll_intervals(AGREEING_POLLS)
         {
             return Ok(None);
         }
         let doubt = unconfirmed_reason(operation, &polled).await?;
         match &doubt {
-            Some(why) if !is_writing => check_node_downtime(operation, downtime, why)?,
+            Some(why) if !is_writing => fail_if_node_overdue(operation, downtime, why)?,
             _ => downtime = operation.start_poll_timer(),
         }
         let runs = operation.running_version(&polled).filter(|_| doubt.is_none());
@@ -167,12 +167,15 @@ async fn poll_stable_version(
         };
         agreeing += 1;
         let is_sure = matches!(runs, ObservedFirmwareVersion::New(_))
-            || steady.has_lasted_polls(STALE_VERSION_POLLS);
-        if is_sure && agreeing >= AGREEING_POLLS && steady.has_lasted_s(operation.image.settle_s) {
+            || steady.has_elapsed_poll_intervals(STALE_VERSION_POLLS);
+        if is_sure
+            && agreeing >= AGREEING_POLLS
+            && steady.has_elapsed_seconds(operation.image.settle_s)
+        {
             return Ok(Some((runs, own_task.map(|task| task.said))));
         }
         let apart = operation.start_poll_timer();
-        while !apart.has_lasted_polls(1) {
+        while !apart.has_elapsed_poll_intervals(1) {
             operation.sleep_until_next_poll(apart, 90, "its version is being confirmed").await?;
         }
     }

@@ -4,24 +4,24 @@
 //! `confirm_version`. `shared_state` holds the state that the steps share.
 
 mod confirm_version;
+mod flash_state;
 mod preflight;
 mod restart;
-mod shared_state;
 mod write_image;
 
+pub use flash_state::parse_update_response;
 pub use preflight::poll_full_inventory;
-pub use shared_state::parse_update_response;
 
 use super::image_and_plan_lookup;
 use super::update_options::{self, ACT_PARAMS};
-use crate::devices::action::device_handle::{
+use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDelivery, GAVE_UP_KEY, RESTORE_POLICY,
 };
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
+use flash_state::FirmwareFlashState;
 use serde::Serialize;
 use serde_json::{Value, json};
-use shared_state::FirmwareFlashState;
 use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -29,7 +29,7 @@ use tiebeam_proto::Outcome;
 
 /// The output of `firmware_flash`.
 #[derive(Default, Serialize)]
-struct FlashOutput {
+struct FirmwareFlashOutput {
     result: FirmwareTargetOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
@@ -50,10 +50,12 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let image = image_and_plan_lookup::find_image(&run.state(), run.params())?;
     if image.required_restart() == FirmwareRestartKind::Outlet {
-        registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
+        registry =
+            DeviceRegistry::from_config(&run.state().config).retain_devices_sharing_pdus(&device);
     }
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
-    let mut output = FlashOutput { to: image.version.clone(), ..FlashOutput::default() };
+    let mut output =
+        FirmwareFlashOutput { to: image.version.clone(), ..FirmwareFlashOutput::default() };
     let ended = async {
         let ends_s = machine.memoize_cluster_time("began").await?
             + update_options::flash_limit_s(run.params());
@@ -74,11 +76,11 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
         Ok(FirmwareTargetOutcome::Updated)
     };
     let error: JobError = match ended.await {
-        Ok(result) => return Ok(json!(FlashOutput { result, ..output })),
+        Ok(result) => return Ok(json!(FirmwareFlashOutput { result, ..output })),
         Err(error) => error,
     };
     let (outcome, result) =
-        match (error.outcome(), machine.current_job()?.has_device_request_intent()) {
+        match (error.outcome(), machine.current_job()?.has_logged_device_request()) {
             (Outcome::Indeterminate, true) => {
                 (Outcome::Indeterminate, FirmwareTargetOutcome::Unknown)
             }
@@ -89,7 +91,7 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
             (Outcome::Conflict, _) => (Outcome::Conflict, FirmwareTargetOutcome::Declined),
             _ => (Outcome::Declined, FirmwareTargetOutcome::Declined),
         };
-    let output = json!(FlashOutput { result, ..output });
+    let output = json!(FirmwareFlashOutput { result, ..output });
     Err(JobError::Partly { outcome, text: error.to_string(), output })
 }
 
@@ -147,7 +149,7 @@ async fn abort_flash(
         // The probe process sends the DELETE only if the BMC task is waiting for a restart. Any
         // HTTP status in the response therefore proves that the BMC holds the image and will write
         // it at the next restart.
-        let receipt = shared_state::parse_update_response(&answer);
+        let receipt = flash_state::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }
     Ok(JobError::Indeterminate(match is_staged {

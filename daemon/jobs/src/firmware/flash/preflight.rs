@@ -1,20 +1,20 @@
 //! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
 use super::super::inventory::{self, BmcSystemAndFirmware};
-use super::super::poll_count_timeout::PollTimer;
+use super::super::poll_timer::PollTimer;
 use super::super::{preconditions, update_options};
 use crate::JobError;
-use crate::devices::action::device_handle::DeviceActionContext;
+use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::preconditions::{self as acts, decline_if};
 use crate::devices::action::quorum_guard;
 use serde::{Deserialize, Serialize};
 use tiebeam_devices::escalation_step::RebootEscalationStep;
-use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, FirmwarePollDepth};
+use tiebeam_devices::firmware::bmc_inventory::{FirmwareInventoryItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
 use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareRestartKind, images_from_config,
 };
-use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
+use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
@@ -23,7 +23,7 @@ use tiebeam_devices::probe_protocol::DeviceProbeKind;
 pub struct DeviceStateBeforeFlash {
     pub seen: BmcSystemAndFirmware,
     /// The inventory item of the firmware target to update.
-    pub item: FirmwareItem,
+    pub item: FirmwareInventoryItem,
     /// The machine's status, including whether an ssh login works and the boot id.
     pub sight: MachineStatus,
 }
@@ -42,7 +42,9 @@ pub async fn poll_full_inventory(
         // The timeout starts at the first failed poll, so that a single slow poll cannot exhaust
         // the timeout.
         let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
-        if inventory::is_permanent_failure(&failure) || wait.has_lasted_polls(STALE_VERSION_POLLS) {
+        if inventory::is_permanent_failure(&failure)
+            || wait.has_elapsed_poll_intervals(STALE_VERSION_POLLS)
+        {
             return Err(JobError::Declined(failure.to_string()));
         }
         wait.report_and_sleep(0, &format!("{}: {failure}", machine.name())).await?;
@@ -73,7 +75,8 @@ pub async fn run_preflight_checks(
         return Err(JobError::Conflict(format!("it runs {running}, not {from}; plan again")));
     }
     let images = images_from_config(&run.state().config);
-    let choice = ImageSelector { images: &images, system: &before.seen.system, item: &before.item };
+    let choice =
+        FirmwareImageSelector { images: &images, system: &before.seen.system, item: &before.item };
     let request =
         FirmwareSelectionOptions { to: run.str_param("image").map(str::to_owned), ..request };
     decline_if(
@@ -91,7 +94,7 @@ pub async fn run_preflight_checks(
 fn find_firmware_target<'a>(
     polled: &'a BmcSystemAndFirmware,
     target: &str,
-) -> Result<&'a FirmwareItem, String> {
+) -> Result<&'a FirmwareInventoryItem, String> {
     let named = Vec::from_iter(
         polled
             .firmware
@@ -127,7 +130,7 @@ async fn check_restart_allowed(
             "it has no system to restart; set the image's `restart`".to_owned(),
         ));
     }
-    quorum_guard::check_cluster_node_declared(
+    quorum_guard::refuse_undeclared_cluster_node(
         machine,
         &machine.probe_once(DeviceProbeKind::Machine, &[]).await?,
     )?;

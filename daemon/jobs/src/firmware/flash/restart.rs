@@ -3,10 +3,10 @@
 
 use super::super::inventory::{self, BmcSystemAndFirmware};
 use super::super::preconditions;
-use super::shared_state::{FirmwareFlashState, parse_update_response};
+use super::flash_state::{FirmwareFlashState, parse_update_response};
 use super::write_image;
 use crate::JobError;
-use crate::devices::action::device_handle::{
+use crate::devices::action::action_context::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult,
 };
 use crate::devices::action::{preconditions as acts, quorum_guard};
@@ -111,7 +111,7 @@ async fn await_auto_restart(operation: &mut FirmwareFlashState<'_>) -> Result<()
             .iter()
             .any(|task| task.phase == BmcTaskPhase::Staged)
         {
-            if wait.has_lasted_s(machine.device.entry.boot_timeout_s()) {
+            if wait.has_elapsed_seconds(machine.device.entry.boot_timeout_s()) {
                 return Ok(false);
             }
             operation.sleep_until_next_poll(wait, 65, "its BMC restarts it").await?;
@@ -140,7 +140,7 @@ async fn wait_until_restart_ready(
     let image = operation.image;
     let before = &operation.before.sight;
     let wait = operation.start_poll_timer();
-    while !wait.has_lasted_s(image.wait_s) {
+    while !wait.has_elapsed_seconds(image.wait_s) {
         operation.sleep_until_next_poll(wait, 60, "waits before the restart (wait_s)").await?;
     }
     while image.required_restart() != FirmwareRestartKind::None {
@@ -148,7 +148,7 @@ async fn wait_until_restart_ready(
         check_task_failure(operation, &polled)?;
         let is_starting = polled.system.starting.is_some()
             && polled.system.starting != operation.before.seen.system.starting
-            && !wait.has_lasted_s(operation.machine.device.entry.boot_timeout_s());
+            && !wait.has_elapsed_seconds(operation.machine.device.entry.boot_timeout_s());
         let is_new =
             matches!(operation.running_version(&polled), Some(ObservedFirmwareVersion::New(_)))
                 && polled.firmware.busy_reason().is_none();
@@ -162,7 +162,9 @@ async fn wait_until_restart_ready(
                 {
                     break;
                 }
-                () if wait.has_lasted_polls(AGREEING_POLLS) => return Ok(Some(before.clone())),
+                () if wait.has_elapsed_poll_intervals(AGREEING_POLLS) => {
+                    return Ok(Some(before.clone()));
+                }
                 () => "its BMC may restart by itself",
             }
         } else {
@@ -211,7 +213,7 @@ fn check_task_failure(
         {
             Ok(())
         }
-        Some(task) if task.is_unclear => Err(write_image::unclear_task_error(task)),
+        Some(task) if task.is_unclear => Err(write_image::indeterminate_task_error(task)),
         Some(task) => Err(JobError::Failed(format!("{TASK_FAILED}: {}", task.said))),
         None => Ok(()),
     }
@@ -243,7 +245,7 @@ pub async fn send_with_retry(
             if nth > 1 {
                 operation.poll_bmc().await?;
             }
-            operation.choose_sender(takes_down).await
+            operation.check_and_choose_sender(takes_down).await
         };
         let answer = operation
             .machine
@@ -302,14 +304,14 @@ async fn shut_down_or_reboot(
             let may_be_missed = !is_down
                 && !status.is_up()
                 && answer.sent == DeviceRequestDelivery::Complete
-                && !has_client_error(&answer);
+                && !is_http_4xx_response(&answer);
             if may_be_missed && machine.memoize("at-rest", is_bmc_idle(operation)).await? {
                 answer = send_with_retry(operation, "restart-again", step.clone()).await?;
                 is_down = machine.memoize("down-again", wait_until_down(operation, boot)).await?;
             }
             match is_down {
                 true => Ok(boot.is_none()),
-                false if boot.is_none() && has_client_error(&answer) => {
+                false if boot.is_none() && is_http_4xx_response(&answer) => {
                     Err(restart_refused_error("the restart is refused", &answer.message))
                 }
                 // The outcome is indeterminate, because the restart request was sent and the
@@ -332,7 +334,7 @@ async fn is_bmc_idle(operation: &FirmwareFlashState<'_>) -> Result<bool, JobErro
 
 /// Whether the BMC rejected a power request with a 4xx status. The output has the form `sent KIND:
 /// STATUS …`.
-fn has_client_error(answer: &DeviceRequestResult) -> bool {
+fn is_http_4xx_response(answer: &DeviceRequestResult) -> bool {
     let status = answer.output.split_once(": ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
     matches!(status, Some(400..500_u16))
 }
@@ -353,7 +355,7 @@ async fn wait_until_down(
             ),
             None => (operation.poll_bmc().await?.has_power_state("off"), entry.boot_timeout_s()),
         };
-        if is_down || wait.has_lasted_s(timeout_s) {
+        if is_down || wait.has_elapsed_seconds(timeout_s) {
             return Ok(is_down);
         }
         operation.sleep_until_next_poll(wait, 65, "it shuts down").await?;

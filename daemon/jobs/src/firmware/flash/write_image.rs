@@ -3,20 +3,20 @@
 //! way, so an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
-use super::super::poll_count_timeout::PollTimer;
-use super::shared_state::{FirmwareFlashState, parse_update_response};
+use super::super::poll_timer::PollTimer;
+use super::flash_state::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
-use crate::devices::action::device_handle::{DEVICE_POLICY, DeviceRequestDelivery};
+use crate::devices::action::action_context::{DEVICE_POLICY, DeviceRequestDelivery};
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, DeviceActionRequest, ImageUpload,
+    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, BmcImageUploadRequest, DeviceActionRequest,
 };
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, FETCH_POLLS, FirmwareWriteOutcome, ObservedFirmwareVersion,
-    StepAfterImageTransfer, UNRESPONSIVE_POLLS, upload_transfer_state,
+    StepAfterImageTransfer, UNRESPONSIVE_POLLS, upload_completeness_from_status,
 };
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
@@ -34,10 +34,10 @@ const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
 /// The outcome of a write attempt, with the BMC's tasks at that time. This value is persisted.
 #[derive(Serialize, Deserialize)]
-struct FirmwareWriteWithTasks(FirmwareWriteOutcome, Vec<BmcTask>);
+struct WriteOutcomeAndBmcTasks(FirmwareWriteOutcome, Vec<BmcTask>);
 
 /// A write attempt whose request has been sent.
-struct SentFirmwareWrite {
+struct InFlightFirmwareWrite {
     attempt: ImageTransferId,
     /// The node and address from which the BMC downloads the image. `None` if the image is
     /// uploaded.
@@ -62,7 +62,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         let at_once = operation.applies_immediately();
         let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
-        let sender = operation.choose_sender(at_once && operation.image.restarts_host());
+        let sender = operation.check_and_choose_sender(at_once && operation.image.restarts_host());
         let answer = machine
             .send_at_most_once(
                 &format!("send-{nth}"),
@@ -74,7 +74,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
             operation.attempts.push(answer.message);
             continue;
         }
-        let sending = SentFirmwareWrite {
+        let sending = InFlightFirmwareWrite {
             attempt,
             offer,
             response: parse_update_response(&answer),
@@ -83,13 +83,13 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         (operation.task, operation.may_write) = (sending.response.task.clone(), true);
         unavailable += u32::from(sending.response.status == Some(503));
         retry_after_s = sending.response.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
-        let (FirmwareWriteWithTasks(written, tasks), next) =
+        let (WriteOutcomeAndBmcTasks(written, tasks), next) =
             sending.await_outcome(operation).await?;
         let (FirmwareWriteOutcome::Refused(why)
         | FirmwareWriteOutcome::NotTaken(why)
         | FirmwareWriteOutcome::Failed(why)) = written
         else {
-            check_can_activate(operation, &tasks)?;
+            fail_if_needs_ac_cycle(operation, &tasks)?;
             operation.is_staged = tasks.iter().any(|task| task.phase == BmcTaskPhase::Staged);
             return Ok(());
         };
@@ -104,7 +104,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
 }
 
 /// Fails if the image needs an AC power cycle, which an ordinary restart does not provide.
-fn check_can_activate(
+fn fail_if_needs_ac_cycle(
     operation: &FirmwareFlashState<'_>,
     tasks: &[BmcTask],
 ) -> Result<(), JobError> {
@@ -122,7 +122,7 @@ fn check_can_activate(
 }
 
 /// The error for a task whose outcome cannot be determined.
-pub fn unclear_task_error(task: &BmcTask) -> JobError {
+pub fn indeterminate_task_error(task: &BmcTask) -> JobError {
     let text = "the BMC's response does not show how the update ended, so nothing is restarted";
     JobError::Indeterminate(format!("{text}: {}", task.said))
 }
@@ -135,7 +135,7 @@ async fn build_update_request(
     retry_after_s: u64,
 ) -> Result<(BmcFirmwareUpdateRequest, Option<FirmwareDownloadUrlParts>), JobError> {
     let at_once = operation.applies_immediately();
-    let ready = prepare_attempt(operation, attempt, retry_after_s);
+    let ready = await_retry_and_replicate(operation, attempt, retry_after_s);
     let machine = operation.machine;
     let item = operation.before.item.path.clone();
     if operation.before.seen.firmware.needs_upload {
@@ -146,11 +146,12 @@ async fn build_update_request(
             .run
             .world()
             .report_progress(5, &format!("{name} {target}: a node uploads the image"));
-        let upload = ImageUpload { file: operation.image.file.clone(), item, at_once, copy: None };
+        let upload =
+            BmcImageUploadRequest { file: operation.image.file.clone(), item, at_once, copy: None };
         return Ok((BmcFirmwareUpdateRequest::Upload(upload), None));
     }
-    let offer = async { create_download_offer(operation, attempt, ready.await?).await };
-    let offer = machine.memoize(&attempt.image_offer_key(), offer).await?;
+    let offer = async { choose_download_source(operation, attempt, ready.await?).await };
+    let offer = machine.memoize(&attempt.download_url_memo_key(), offer).await?;
     Ok((
         BmcFirmwareUpdateRequest::Fetch { url: attempt.download_url(&offer), item, at_once },
         Some(offer),
@@ -159,15 +160,15 @@ async fn build_update_request(
 
 /// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
 /// that can serve the file to BMCs.
-async fn prepare_attempt(
+async fn await_retry_and_replicate(
     operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     retry_after_s: u64,
 ) -> Result<Vec<u32>, JobError> {
     let wait = operation.start_poll_timer();
     while attempt.nth > 1
-        && (!wait.has_lasted_polls(AGREEING_POLLS)
-            || !wait.has_lasted_s(retry_after_s)
+        && (!wait.has_elapsed_poll_intervals(AGREEING_POLLS)
+            || !wait.has_elapsed_seconds(retry_after_s)
             || operation.poll_bmc().await?.firmware.busy_reason().is_some())
     {
         operation.sleep_until_next_poll(wait, 5, "waits for another attempt").await?;
@@ -179,7 +180,7 @@ async fn prepare_attempt(
 
 /// Chooses the node from which the BMC downloads the image in this attempt. The choice rotates with
 /// the job and the attempt number, so that different nodes take turns.
-async fn create_download_offer(
+async fn choose_download_source(
     operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     mut servers: Vec<u32>,
@@ -191,8 +192,11 @@ async fn create_download_offer(
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
     if device.entry.via.is_some() {
-        let near = probe_requests::online_nodes_reaching_device(run, &device.entry.via_selectors())
-            .unwrap_or_default();
+        let near = probe_requests::online_nodes_reaching_device(
+            run,
+            &device.entry.gateway_node_selectors(),
+        )
+        .unwrap_or_default();
         servers.sort_by_key(|node| !near.contains(node));
     }
     let bmc = device.target.bmc.clone().unwrap_or_default();
@@ -208,7 +212,7 @@ async fn create_download_offer(
             Ok(address) => {
                 let code = format!(
                     "{:.24}",
-                    run.secrets().derive("image", &attempt.image_offer_key()).hash
+                    run.secrets().derive("image", &attempt.download_url_memo_key()).hash
                 );
                 return Ok(FirmwareDownloadUrlParts { node, address, code, file: file.clone() });
             }
@@ -218,23 +222,23 @@ async fn create_download_offer(
     operation.machine.ensure_not_stopped().and(Err(JobError::Declined(why)))
 }
 
-impl SentFirmwareWrite {
+impl InFlightFirmwareWrite {
     /// Polls the BMC until the write attempt has an outcome. If the attempt seems to have written
     /// nothing, revokes its download URL.
     async fn await_outcome(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Result<(FirmwareWriteWithTasks, StepAfterImageTransfer), JobError> {
+    ) -> Result<(WriteOutcomeAndBmcTasks, StepAfterImageTransfer), JobError> {
         let machine = operation.machine;
         let nth = self.attempt.nth;
         let message = format!("the BMC answers {}", self.response.said);
         let mut watched =
             match self.response.status.filter(|_| self.response.is_accepted() == Some(false)) {
                 Some(status) if BUSY_STATUSES.contains(&status) => {
-                    FirmwareWriteWithTasks(FirmwareWriteOutcome::NotTaken(message), Vec::new())
+                    WriteOutcomeAndBmcTasks(FirmwareWriteOutcome::NotTaken(message), Vec::new())
                 }
                 Some(_) => {
-                    FirmwareWriteWithTasks(FirmwareWriteOutcome::Refused(message), Vec::new())
+                    WriteOutcomeAndBmcTasks(FirmwareWriteOutcome::Refused(message), Vec::new())
                 }
                 None => {
                     machine
@@ -246,7 +250,7 @@ impl SentFirmwareWrite {
             return Ok((watched, StepAfterImageTransfer::Watch));
         }
         let served =
-            machine.memoize(&format!("given-{nth}"), self.close_transfer(operation)).await?;
+            machine.memoize(&format!("given-{nth}"), self.revoke_download_url(operation)).await?;
         // Some BMCs download and check the image before they respond to the request. Give up on a
         // refusal with a 4xx status even if the BMC has downloaded the image. A 5xx status is not
         // final, because the BMC may still write the image.
@@ -273,16 +277,16 @@ impl SentFirmwareWrite {
 
     /// Revokes the attempt's download URL, and returns how much of the file was served. Returns
     /// `None` if the serving node does not respond.
-    async fn close_transfer(
+    async fn revoke_download_url(
         &self,
         operation: &FirmwareFlashState<'_>,
     ) -> Result<Option<ImageDownloadCompleteness>, JobError> {
         let Some(FirmwareDownloadUrlParts { node, .. }) = self.offer else {
-            return Ok(Some(upload_transfer_state(self.response.status)));
+            return Ok(Some(upload_completeness_from_status(self.response.status)));
         };
         let run = operation.machine.run;
         let wait = operation.start_poll_timer();
-        run.world().record_value(&self.attempt.closed_key(), Value::Null).await?;
+        run.world().record_value(&self.attempt.transfer_closed_memo_key(), Value::Null).await?;
         loop {
             match image_replicas::send_image_store_request(
                 run,
@@ -291,7 +295,7 @@ impl SentFirmwareWrite {
             )
             .await
             {
-                Err(why) if !wait.has_lasted_polls(FETCH_POLLS) => {
+                Err(why) if !wait.has_elapsed_poll_intervals(FETCH_POLLS) => {
                     operation
                         .sleep_until_next_poll(wait, 10, &format!("node {node}: {why}"))
                         .await?
@@ -316,7 +320,7 @@ impl SentFirmwareWrite {
         &self,
         operation: &FirmwareFlashState<'_>,
         is_open: bool,
-    ) -> Result<FirmwareWriteWithTasks, JobError> {
+    ) -> Result<WriteOutcomeAndBmcTasks, JobError> {
         let wait = operation.start_poll_timer();
         let mut quiet = operation.start_poll_timer();
         let mut known = self.earlier_tasks.clone();
@@ -355,7 +359,7 @@ impl SentFirmwareWrite {
             let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
                 Some(FirmwareWriteOutcome::Yes)
             } else if let Some(task) = own_task.filter(|task| task.is_unclear) {
-                return Err(unclear_task_error(task));
+                return Err(indeterminate_task_error(task));
             } else {
                 let served =
                     if is_open { self.query_download_progress(operation).await } else { None };
@@ -369,13 +373,13 @@ impl SentFirmwareWrite {
                     && matches!(written, Some(FirmwareWriteOutcome::Yes))
                     && let Some(failure) = failure
                 {
-                    return Err(unclear_task_error(failure));
+                    return Err(indeterminate_task_error(failure));
                 }
                 written
             };
             if let Some(written) = written {
                 operation.machine.ensure_not_stopped()?;
-                return Ok(FirmwareWriteWithTasks(written, tasks.clone()));
+                return Ok(WriteOutcomeAndBmcTasks(written, tasks.clone()));
             }
             operation.sleep_until_next_poll(wait, 10, "its BMC shows no task at work").await?;
         }
@@ -420,7 +424,7 @@ impl SentFirmwareWrite {
             {
                 FirmwareWriteOutcome::Yes
             }
-            _ if !quiet.has_lasted_polls(patience) => return None,
+            _ if !quiet.has_elapsed_poll_intervals(patience) => return None,
             (None, Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
             // An unfinished task counts as written even without a complete download, because some
             // BMCs download the image only during the restart.

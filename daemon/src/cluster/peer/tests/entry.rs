@@ -2,7 +2,7 @@
 //! certificate and expired certificates.
 
 use super::*;
-use crate::cluster::peer::connection_state::is_same_key;
+use crate::cluster::peer::connection_state::is_same_key_hash;
 use crate::program::damaged_mode::DamagedNodeService;
 use tiebeam_proto::report;
 use tiebeamd_front::ApiServer;
@@ -146,12 +146,12 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     let before = one.refused_count();
     eventually_async("it tries again", async || one.refused_count() > before).await;
     let error = two.peers.request(one.id, ask("/")).await.expect_err("refused");
-    assert!(matches!(error, PeerError::Dial { .. }), "{error}");
+    assert!(matches!(error, PeerTransportError::Dial { .. }), "{error}");
     // The remaining member is unaffected.
     assert!(one.inbox.outages().is_empty() && one.peers.is_connected(three.id));
     // The node rejoins with the next incarnation. Its old certificate is still refused.
     let again = Identity { incarnation: 2, ..two.seed.identity.clone() };
-    let next = PeerAddress { raft_id: again.raft_id(), ..two.seed.peer_address() };
+    let next = PeerAddressAndKey { raft_id: again.raft_id(), ..two.seed.peer_address() };
     one.set_members(vec![three.seed.peer_address(), next]);
     let before = one.refused_count();
     eventually_async("the old one tries again", async || one.refused_count() > before).await;
@@ -184,8 +184,8 @@ async fn an_expired_certificate_is_accepted_but_reported_until_renewal() {
 
 #[test]
 fn key_hashes_match_with_or_without_the_algorithm_prefix() {
-    assert!(is_same_key("sha256:ab12", "AB12"));
-    assert!(!is_same_key("sha256:ab12", "ab13"));
+    assert!(is_same_key_hash("sha256:ab12", "AB12"));
+    assert!(!is_same_key_hash("sha256:ab12", "ab13"));
 }
 
 #[tokio::test]
@@ -197,6 +197,7 @@ async fn a_failure_at_another_address_does_not_clear_a_denial() {
     link.record_good_address("127.0.0.1:1");
     one.set_members(Vec::new());
     eventually_async("word of it", async || two.peers.nodes_denying_membership() == [1]).await;
-    let again = dial::connect(&two.peers.0, &link, wire_format::ConnectionPurpose::Requests).await;
+    let again =
+        dial::connect(&two.peers.0, &link, wire_format::PeerConnectionPurpose::Requests).await;
     assert!(again.is_err() && two.peers.nodes_denying_membership() == [1]);
 }

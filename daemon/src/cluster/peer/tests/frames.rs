@@ -1,7 +1,7 @@
 //! Tests of frame streams: ordering under load, reconnection after an outage, and idle timeouts.
 
 use super::*;
-use crate::cluster::peer::wire_format::ConnectionPurpose;
+use crate::cluster::peer::wire_format::PeerConnectionPurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of frames that each member sends to each peer.
@@ -77,7 +77,7 @@ async fn the_largest_frame_arrives_and_a_larger_one_is_not_sent() {
 async fn a_restarting_member_is_reported_once_and_reconnected() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
-    let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
+    let known: Vec<PeerAddressAndKey> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let two = nodes.pop().expect("two");
     let one = nodes.pop().expect("one");
     one.peers.record_shutdown_notice(two.id);
@@ -142,7 +142,7 @@ async fn a_silent_stream_is_closed() {
         .await
         .expect("TLS");
     let greeting =
-        wire_format::PeerConnectionPreamble { purpose: ConnectionPurpose::Stream, format: 9 };
+        wire_format::PeerConnectionPreamble { purpose: PeerConnectionPurpose::Stream, format: 9 };
     silent.write_all(&greeting.to_bytes()).await.expect("a greeting");
     let mut answer = [0; wire_format::PeerConnectionPreamble::BYTES];
     silent.read_exact(&mut answer).await.expect("an answer");

@@ -43,8 +43,8 @@ pub struct TestPeerConfig {
 }
 
 impl TestPeerConfig {
-    pub fn peer_address(&self) -> PeerAddress {
-        PeerAddress {
+    pub fn peer_address(&self) -> PeerAddressAndKey {
+        PeerAddressAndKey {
             raft_id: self.identity.raft_id(),
             key_hash: public_key_hash(&self.key).expect("a hash"),
             address: self.address.to_string(),
@@ -94,7 +94,8 @@ impl PeerTestCa {
     /// Starts members 1 to `count` and waits until they are all connected.
     pub async fn start_cluster(&self, count: u32) -> Vec<RunningPeer> {
         let seeds: Vec<TestPeerConfig> = (1..=count).map(|node| self.new_member(node, 1)).collect();
-        let known: Vec<PeerAddress> = seeds.iter().map(TestPeerConfig::peer_address).collect();
+        let known: Vec<PeerAddressAndKey> =
+            seeds.iter().map(TestPeerConfig::peer_address).collect();
         let mut nodes = Vec::new();
         for seed in seeds {
             nodes.push(RunningPeer::start(self, seed, &known).await);
@@ -114,15 +115,15 @@ impl PeerTestCa {
 
 /// A member directory that tests can modify.
 pub struct FakePeerDirectory {
-    pub members: Mutex<Vec<PeerAddress>>,
+    pub members: Mutex<Vec<PeerAddressAndKey>>,
 }
 
-impl PeerDirectory for FakePeerDirectory {
+impl PeerMembershipSource for FakePeerDirectory {
     fn cluster_id(&self) -> String {
         CLUSTER.to_owned()
     }
 
-    fn other_members(&self) -> Vec<PeerAddress> {
+    fn other_members(&self) -> Vec<PeerAddressAndKey> {
         self.members.lock().expect("a lock").clone()
     }
 }
@@ -191,7 +192,7 @@ impl RunningPeer {
     pub async fn start(
         site: &PeerTestCa,
         seed: TestPeerConfig,
-        known: &[PeerAddress],
+        known: &[PeerAddressAndKey],
     ) -> RunningPeer {
         let listener = TcpListener::bind(seed.address).await.expect("the port");
         let mut node = RunningPeer::without_listener(site, seed, known);
@@ -203,7 +204,7 @@ impl RunningPeer {
     pub fn without_listener(
         site: &PeerTestCa,
         seed: TestPeerConfig,
-        known: &[PeerAddress],
+        known: &[PeerAddressAndKey],
     ) -> RunningPeer {
         let id = seed.identity.raft_id();
         let others = known.iter().filter(|one| one.raft_id != id).cloned().collect();
@@ -231,7 +232,7 @@ impl RunningPeer {
         self.member_directory.other_members().iter().map(|member| member.raft_id).collect()
     }
 
-    pub fn set_members(&self, members: Vec<PeerAddress>) {
+    pub fn set_members(&self, members: Vec<PeerAddressAndKey>) {
         *self.member_directory.members.lock().expect("a lock") = members;
         self.peers.refresh();
     }
@@ -272,7 +273,7 @@ pub async fn connect_raw(
         Some((certificate, key)) => {
             let chain =
                 crate::local::cert_parsing::chain_from_pem(certificate, "cert").expect("a chain");
-            let key = crate::local::cert_parsing::certified_key(key, chain).expect("a pair");
+            let key = crate::local::cert_parsing::build_certified_key(key, chain).expect("a pair");
             let key = Arc::new(rustls::sign::SingleCertAndKey::from(key));
             config.with_client_cert_resolver(key)
         }

@@ -56,7 +56,7 @@ async fn waiting_requests_do_not_block_other_requests() {
 async fn requests_to_a_restarted_member_use_a_new_connection() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
-    let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
+    let known: Vec<PeerAddressAndKey> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let two = nodes.pop().expect("two");
     let one = nodes.pop().expect("one");
     let id = two.id;
@@ -66,13 +66,16 @@ async fn requests_to_a_restarted_member_use_a_new_connection() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     let seed = two.shut_down().await;
     let lost = open.await.expect("no panic").expect_err("lost");
-    assert!(matches!(lost, PeerError::Lost { node: 2, .. }) && !lost.is_unsent(), "{lost}");
+    assert!(
+        matches!(lost, PeerTransportError::Lost { node: 2, .. }) && !lost.is_unsent(),
+        "{lost}"
+    );
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let away = one.peers.request(id, post("/", "b")).await.expect_err("nobody there");
-    assert!(matches!(away, PeerError::Dial { .. }) && away.is_unsent(), "{away}");
+    assert!(matches!(away, PeerTransportError::Dial { .. }) && away.is_unsent(), "{away}");
     let _two = RunningPeer::start(&site, seed, &known).await;
     let response = one.peers.request(id, post("/", "c")).await.expect("a response");
     assert_eq!(body(response).await, "c");
     let nobody = one.peers.request(3 << 16, post("/", "")).await.expect_err("no member");
-    assert!(matches!(nobody, PeerError::NoMember(_)), "{nobody}");
+    assert!(matches!(nobody, PeerTransportError::NoMember(_)), "{nobody}");
 }

@@ -14,20 +14,20 @@ fn head_at(records: &[Archived], index: usize) -> Head {
 }
 
 /// Spawns the history thread of a node that recovers from a snapshot taken at `head`.
-fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> RunningHistory {
+fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> RunningHistoryStore {
     let start = HistoryOptions {
         segment_bytes: 60_000,
         ..HistoryOptions::for_recovery(folder.path(), head)
     };
-    RunningHistory::spawn(&start).unwrap()
+    RunningHistoryStore::spawn(&start).unwrap()
 }
 
-fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
-    RecordBatch::decode(&source.encode_backfill_batch(from, to).unwrap()).unwrap()
+fn read_batch(source: &History, (from, to): (u64, u64)) -> HistoryBackfillBatch {
+    HistoryBackfillBatch::decode(&source.encode_backfill_batch(from, to).unwrap()).unwrap()
 }
 
 /// Backfills all gaps in batches of `step` records.
-fn fill_all(thread: &RunningHistory, source: &History, step: u64) {
+fn fill_all(thread: &RunningHistoryStore, source: &History, step: u64) {
     while let Some((from, to)) = thread.handle.next_missing_range().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
         let filled = thread.handle.backfill(&read_batch(source, (from, to))).unwrap();
@@ -35,10 +35,10 @@ fn fill_all(thread: &RunningHistory, source: &History, step: u64) {
     }
 }
 
-fn assert_complete(thread: &RunningHistory, records: &[Archived]) {
+fn assert_complete(thread: &RunningHistoryStore, records: &[Archived]) {
     let history = &thread.history;
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
-    assert_eq!((history.contiguous_from(), history.missing_record_count()), (1, 0));
+    assert_eq!((history.first_contiguous_index(), history.missing_record_count()), (1, 0));
     assert_all_found(history, records);
     let mut found = Vec::new();
     let mut cursor = None;
@@ -144,7 +144,10 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     // A snapshot arrives, and the node stops before it writes the next record.
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
     assert_eq!((thread.history.newest_index(), thread.history.gaps(1)), (400, vec![(121, 400)]));
-    assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.contiguous_from()), (400, 401));
+    assert_eq!(
+        (thread.handle.wait_until_durable(400).unwrap(), thread.history.first_contiguous_index()),
+        (400, 401)
+    );
     thread.stop().unwrap();
     let thread = spawn_from_snapshot(&folder, head_at(&records, 400));
     assert_eq!(thread.opened.missing, Some((121, 400)));
@@ -156,7 +159,10 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     archive(&thread, &records[600..650]);
     assert_eq!(thread.handle.next_missing_range().unwrap(), Some((421, 600)), "the newest first");
     assert_eq!(thread.history.gaps(1), [(121, 389), (421, 600)], "what was collected is kept");
-    assert_eq!((thread.history.contiguous_from(), thread.history.oldest_index()), (601, Some(1)));
+    assert_eq!(
+        (thread.history.first_contiguous_index(), thread.history.oldest_index()),
+        (601, Some(1))
+    );
     assert!(thread.history.job_record("11.500").unwrap().is_none());
     std::thread::scope(|scope| {
         scope.spawn(|| archive(&thread, &records[650..]));
@@ -182,7 +188,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     let mut other = RecordGenerator::new();
     other.next_failed_login();
     thread.handle.archive(other.next_jobs(300).pop().unwrap()).unwrap();
-    let error = thread.handle.sync_to(701).unwrap_err();
+    let error = thread.handle.wait_until_durable(701).unwrap_err();
     assert!(error.to_string().contains("record 301 is in the history with another"), "{error}");
     source.stop().unwrap();
 }
@@ -241,7 +247,7 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     let source = spawn(&source_folder);
     let folder = ScratchFolder::new();
     let thread = spawn_from_snapshot(&folder, head_at(&records, 300));
-    let refused = |batch: &RecordBatch| match thread.handle.backfill(batch) {
+    let refused = |batch: &HistoryBackfillBatch| match thread.handle.backfill(batch) {
         Err(HistoryError::Mismatch(mismatch)) => mismatch,
         other => panic!("{other:?}"),
     };
@@ -255,7 +261,11 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
         };
         let stored: Vec<_> = range.iter().map(to_stored).collect();
         let stored = stored.iter().map(|(this, bytes)| (*this, bytes.as_deref()));
-        RecordBatch(block_format::RecordBlock::from_records(251, range[0].previous, stored))
+        HistoryBackfillBatch(block_format::HistoryRecordBlock::from_records(
+            251,
+            range[0].previous,
+            stored,
+        ))
     };
     let edited: &[u8] = b"{}";
     assert_eq!(
@@ -285,7 +295,10 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     // The floor rises into the gap. All records above it are fetched, so the gap is closed.
     thread.handle.set_retention_floor(255);
     assert_eq!(thread.handle.next_missing_range().unwrap(), None);
-    assert_eq!((thread.history.contiguous_from(), thread.history.missing_record_count()), (255, 0));
+    assert_eq!(
+        (thread.history.first_contiguous_index(), thread.history.missing_record_count()),
+        (255, 0)
+    );
     assert!(thread.history.record(270).unwrap().is_none());
     assert_all_found(&thread.history, &records[270..]);
     let report = thread.history.verify(Default::default()).unwrap();

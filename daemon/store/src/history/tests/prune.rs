@@ -28,7 +28,11 @@ fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
     let mut from = 1;
     while from <= records.len() as u64 {
         links.extend(
-            history.chained_records(from, u64::MAX).unwrap().into_iter().map(|linked| linked.link),
+            history
+                .records_with_links(from, u64::MAX)
+                .unwrap()
+                .into_iter()
+                .map(|linked| linked.link),
         );
         from = links.last().map_or(u64::MAX, |link| link.index + 1);
     }
@@ -53,13 +57,14 @@ fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
 }
 
 /// Counts the sealed segments that lie entirely below `index`.
-fn count_segments_below(thread: &RunningHistory, index: u64) -> u64 {
+fn count_segments_below(thread: &RunningHistoryStore, index: u64) -> u64 {
     let segments = thread.history.shared.segment_set.segments();
-    segments.iter().filter(|s| s.sealed_index().is_some() && s.last_index() < index).count() as u64
+    segments.iter().filter(|s| s.index_file_if_sealed().is_some() && s.last_index() < index).count()
+        as u64
 }
 
-fn prune(thread: &RunningHistory, index: u64) {
-    thread.handle.prune_below(index);
+fn prune(thread: &RunningHistoryStore, index: u64) {
+    thread.handle.prune_read_jobs_below(index);
     thread.handle.allow_pruning_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("all due segments are pruned", || {
@@ -72,7 +77,7 @@ fn prune(thread: &RunningHistory, index: u64) {
 fn assert_verifies(history: &History, reads_below: u64) -> HistoryVerifyReport {
     let mut report = history.verify(Default::default()).unwrap();
     report.add_gaps_at_range_ends(1, 800);
-    report.check_pruning(Path::new("history"), reads_below);
+    report.report_premature_pruning(Path::new("history"), reads_below);
     assert_eq!((report.problem_count, &report.gaps[..]), (0, &[][..]), "{report:?}");
     assert_eq!((report.records + report.pruned, report.to), (800, 800));
     report
@@ -84,8 +89,8 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     let thread = spawn(&folder);
     thread.handle.hide_read_jobs_below(601);
     assert_reads_hidden(&thread.history, &records, 601);
-    thread.handle.prune_below(601);
-    thread.handle.sync_to(800).unwrap();
+    thread.handle.prune_read_jobs_below(601);
+    thread.handle.wait_until_durable(800).unwrap();
     assert_eq!(assert_verifies(&thread.history, 601).pruned, 0, "the lines are not released");
     wait_until_sealed(&thread);
     let before = thread.history.disk_bytes();
@@ -98,7 +103,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     println!("{before} bytes, {after} without {} reads", report.pruned);
     assert!(after < before * 3 / 4, "{before} {after}");
     // Verification fails if a read is missing that State does not allow to be pruned.
-    report.check_pruning(folder.path(), report.pruned_to);
+    report.report_premature_pruning(folder.path(), report.pruned_to);
     assert_eq!(report.problem_count, 1);
     thread.stop().unwrap();
 
@@ -127,7 +132,7 @@ fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
     // Make the segment's replacement file unwritable.
     let draft = segment_files(&folder, "seg")[0].with_extension("seg.tmp");
     std::fs::create_dir(&draft).unwrap();
-    thread.handle.prune_below(601);
+    thread.handle.prune_read_jobs_below(601);
     thread.handle.allow_pruning_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("the other segments are pruned", || {
@@ -147,13 +152,13 @@ fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
 fn unreleased_records_are_not_pruned() {
     let (folder, _) = sealed_history(800);
     let thread = spawn(&folder);
-    thread.handle.prune_below(801);
+    thread.handle.prune_read_jobs_below(801);
     thread.handle.allow_pruning_to(300);
     let done = count_segments_below(&thread, 301);
     eventually("the released segments are pruned", || {
         thread.handle.metrics().pruned.load(Relaxed) >= done
     });
-    thread.handle.sync_to(800).unwrap();
+    thread.handle.wait_until_durable(800).unwrap();
     let report = assert_verifies(&thread.history, 801);
     assert!(report.pruned > 0 && report.pruned_to <= 300, "{report:?}");
     thread.stop().unwrap();
@@ -234,7 +239,7 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     let begin = chain::from_text(&records[99].link.this).unwrap();
-    thread.handle.set_second_chain_start(101, begin);
+    thread.handle.set_digest_chain_start(101, begin);
     let digests = records[100..].iter().map(|record| proof::digest(&record.canonical));
     let head = digests.fold(begin, |link, digest| proof::link(&link, &digest));
     let proven = HistoryDigestChainBounds { first: 101, begin, last: 800, head };
@@ -250,8 +255,9 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
     // A batch for a peer includes the digests too.
     let batch =
-        RecordBatch::decode(&thread.history.encode_backfill_batch(150, 180).unwrap()).unwrap();
-    let lacks = |stored: super::super::block_format::StoredRecord<'_>| {
+        HistoryBackfillBatch::decode(&thread.history.encode_backfill_batch(150, 180).unwrap())
+            .unwrap();
+    let lacks = |stored: super::super::block_format::HistoryBlockRecord<'_>| {
         stored.canonical.is_none() && stored.digest.is_none()
     };
     assert!(!batch.0.records().any(lacks));

@@ -12,8 +12,8 @@ fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
     let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
     let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
     assert_eq!(bytes, on_disk);
-    assert_eq!(thread.history.floor_for_size(bytes), None);
-    let (floor, previous) = thread.history.floor_for_size(bytes / 2).unwrap();
+    assert_eq!(thread.history.floor_for_size_limit(bytes), None);
+    let (floor, previous) = thread.history.floor_for_size_limit(bytes / 2).unwrap();
     assert!((200..700).contains(&floor), "{floor}");
     let link = &records[floor as usize - 1].link;
     assert_eq!(tiebeam_proto::chain::to_text(&previous), link.previous);
@@ -47,7 +47,7 @@ fn assert_hidden_below(history: &History, records: &[Archived], floor: u64) {
     assert_eq!(found, (floor..=800).rev().collect::<Vec<_>>());
 }
 
-fn wait_for_drop(thread: &RunningHistory) {
+fn wait_for_drop(thread: &RunningHistoryStore) {
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
 }
 
@@ -87,7 +87,7 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
     let more = maker.next_jobs(50);
     archive(&thread, &more);
     thread.handle.drop_segments_below(850);
-    thread.handle.sync_to(850).unwrap();
+    thread.handle.wait_until_durable(850).unwrap();
     assert_all_found(&thread.history, &more[49..]);
     thread.stop().unwrap();
     let thread = spawn(&folder);
@@ -107,7 +107,7 @@ fn segment_removal_resumes_after_a_crash() {
     assert!(!index_files[0].exists(), "an orphan");
     // The snapshot has an older floor, so the log is replayed from the first record.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-    thread.handle.sync_to(800).unwrap();
+    thread.handle.wait_until_durable(800).unwrap();
     eventually("all records are replayed", || {
         thread.handle.metrics().repeated.load(Relaxed) >= 800
     });
@@ -149,7 +149,7 @@ fn a_full_tree_is_found_after_the_record_of_its_revision() {
     };
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     trees(&thread.history);
-    thread.handle.sync_to(611).unwrap();
+    thread.handle.wait_until_durable(611).unwrap();
     wait_until_sealed(&thread);
     trees(&thread.history);
     let all = HistoryFilter { revision: Some(100), ..HistoryFilter::default() };

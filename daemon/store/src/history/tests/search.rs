@@ -72,7 +72,7 @@ fn filters_return_the_same_records_as_a_full_scan() {
     assert_eq!(indices(&all), (1..=400).rev().collect::<Vec<_>>());
     for (text, visible_to, keep) in CASES {
         let filter =
-            HistoryRequest::from_json(&serde_json::from_str(text).unwrap()).unwrap().filter;
+            HistorySearchRequest::from_json(&serde_json::from_str(text).unwrap()).unwrap().filter;
         let mut found = Vec::new();
         let mut cursor = None;
         loop {
@@ -95,7 +95,7 @@ fn filters_return_the_same_records_as_a_full_scan() {
 
 #[test]
 fn a_request_names_the_key_that_is_wrong() {
-    let read = |text: &str| HistoryRequest::from_json(&serde_json::from_str(text).unwrap());
+    let read = |text: &str| HistorySearchRequest::from_json(&serde_json::from_str(text).unwrap());
     let request = read(r#"{"node":"12","outcome":"ok","since":"2026-11-20T04:05:06Z","limit":5}"#);
     let request = request.unwrap();
     assert_eq!((request.filter.node, request.limit), (Some(12), 5));

@@ -11,7 +11,8 @@ fn history_speed() {
     let count: usize = std::env::var("COUNT").ok().and_then(|n| n.parse().ok()).unwrap_or(600_000);
     let folder = ScratchFolder::new();
     let mut maker = RecordGenerator::new();
-    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     let memory = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default().to_owned()
@@ -27,7 +28,7 @@ fn history_speed() {
         bytes += group.iter().map(|record| record.canonical.len()).sum::<usize>();
         let begun = std::time::Instant::now();
         group.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
-        thread.handle.sync_to(maker.0.index).unwrap();
+        thread.handle.wait_until_durable(maker.0.index).unwrap();
         waited += begun.elapsed();
     }
     println!(
@@ -56,7 +57,8 @@ fn history_speed() {
     println!("a page of {}: {:?}", page.records.len(), begun.elapsed());
     thread.stop().unwrap();
     let begun = std::time::Instant::now();
-    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread =
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     println!("opened in {:?}, {}", begun.elapsed(), memory());
     thread.stop().unwrap();
     if std::env::var("KEEP").is_ok() {
@@ -74,7 +76,8 @@ fn history_opened() {
     };
     let begun = std::time::Instant::now();
     let thread =
-        RunningHistory::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None))
+            .unwrap();
     println!("opened in {:?} {:?}", begun.elapsed(), thread.opened);
     for _ in 0..3 {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -5,7 +5,7 @@ use super::*;
 impl HistoryWriter {
     /// Joins a finished background task and starts the next one. Sealing a full segment takes
     /// priority over pruning a sealed one.
-    pub(super) fn join_and_start_segment_task(&mut self) {
+    pub(super) fn poll_seal_prune_task(&mut self) {
         if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
             self.finish_segment_task(sealing.join());
         }
@@ -17,7 +17,7 @@ impl HistoryWriter {
         };
         let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
         let below = self.shared.reads.removable_below();
-        let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
+        let prunable = if unsealed.is_none() { self.next_prunable_segment(below) } else { None };
         let work = if unsealed.is_some() {
             HistorySegmentTaskKind::Seal
         } else {
@@ -33,7 +33,9 @@ impl HistoryWriter {
         let thread = std::thread::Builder::new().name("history-seal".to_owned());
         let started = thread.spawn(move || {
             let result = match work {
-                HistorySegmentTaskKind::Seal => hot_indexer::seal_cancellable(&segment, &stop),
+                HistorySegmentTaskKind::Seal => {
+                    hot_indexer::seal_segment_cancellable(&segment, &stop)
+                }
                 HistorySegmentTaskKind::Prune(_) => read_job_pruning::prune_segment(
                     &shared.segment_set,
                     &segment,
@@ -77,8 +79,8 @@ impl HistoryWriter {
 
     /// The oldest sealed segment that ends before index `below`, holds records of read jobs, and
     /// has no failed pruning attempt.
-    pub(super) fn next_prunable(&mut self, below: u64) -> Option<Arc<HistorySegment>> {
-        let segments = self.shared.visible_segments();
+    pub(super) fn next_prunable_segment(&mut self, below: u64) -> Option<Arc<HistorySegment>> {
+        let segments = self.shared.segments_above_floor();
         if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
             return None;
         }
@@ -97,7 +99,7 @@ impl HistoryWriter {
     /// thread is running.
     pub(super) fn drop_segments(&mut self) -> Result<(), HistoryError> {
         if self.drop_below > 0 && self.sealing.is_none() {
-            let dropped = self.segments.drop_below(self.drop_below)?;
+            let dropped = self.segments.delete_segments_below(self.drop_below)?;
             self.shared.metrics.dropped.fetch_add(dropped, Relaxed);
             self.drop_below = 0;
         }

@@ -1,0 +1,128 @@
+//! Checks a finishing job against its saved plan and against the unconfirmed changes.
+
+use super::config_change::StagedStateChanges;
+use crate::live_job::Job;
+use crate::raft_proposal::{JobPlan, PlannedStateWrite};
+use crate::replicated_state::State;
+use crate::saved_plans::PlanFingerprint;
+use crate::unconfirmed_changes::{
+    IRREVERSIBLE_KEY, USER_DELETION, find_irreversible_effect, no_unconfirmed_change_message,
+};
+use serde_json::json;
+use tiebeam_proto::record::{Change, Mode};
+use tiebeam_proto::{Kind, Outcome};
+
+impl State {
+    /// Returns the result that replaces `plan` if the job's change must not be made.
+    pub(super) fn failure_from_change_checks(
+        &self,
+        job: &Job,
+        plan: &JobPlan,
+        pending: Option<&StagedStateChanges>,
+    ) -> Option<JobPlan> {
+        if job.record.kind != Kind::Modify {
+            return None;
+        }
+        let (outcome, why) = match plan.outcome {
+            Outcome::Ok if job.record.mode == Mode::DryRun => {
+                job.confirm_within_s()?;
+                let what = plan.dry_run.as_ref()?[IRREVERSIBLE_KEY].as_str()?;
+                (Outcome::Declined, cannot_revert_message(what))
+            }
+            Outcome::Ok => self.reason_to_reject_change(job, plan, pending)?,
+            // The same call ended ok in its dry run.
+            Outcome::Failed | Outcome::Declined => {
+                let why = plan.error.as_deref().unwrap_or_default();
+                (Outcome::Conflict, job.plan_to_apply()?.stale_plan_message(why))
+            }
+            _ => return None,
+        };
+        Some(JobPlan::unsuccessful(plan.base_revision, outcome, why))
+    }
+
+    fn reason_to_reject_change(
+        &self,
+        job: &Job,
+        plan: &JobPlan,
+        pending: Option<&StagedStateChanges>,
+    ) -> Option<(Outcome, String)> {
+        let changes = pending.map_or(&[][..], |pending| &pending.changes);
+        let resolved = pending.and_then(|pending| pending.resolved.as_deref());
+        if let Some(id) = resolved.filter(|id| self.unconfirmed_change(id).is_none()) {
+            return Some((Outcome::Failed, no_unconfirmed_change_message(id)));
+        }
+        if let Some(saved) = job.plan_to_apply()
+            && let Err(why) = saved.check_unchanged(&PlanFingerprint::from_config_diff(changes))
+        {
+            return Some((Outcome::Conflict, why));
+        }
+        if job.record.part_of().is_none()
+            && let Some(why) =
+                self.describe_overlap_with_unconfirmed(&plan.writes, changes, resolved)
+        {
+            return Some((Outcome::Conflict, why));
+        }
+        job.confirm_within_s()?;
+        let deletes_user = pending.is_some_and(|pending| !pending.accounts.ended.is_empty());
+        let what = find_irreversible_effect(&plan.writes, changes)
+            .or(deletes_user.then_some(USER_DELETION));
+        let why = what.map(cannot_revert_message);
+        Some((
+            Outcome::Declined,
+            why.or_else(|| self.check_unconfirmed_limit(&job.record.user).err())?,
+        ))
+    }
+
+    /// Describes the first unconfirmed change that a job overlaps, other than `resolved`. A job
+    /// without changes counts by its writes, because a revert would undo what it has asked for.
+    fn describe_overlap_with_unconfirmed(
+        &self,
+        writes: &[PlannedStateWrite],
+        changes: &[Change],
+        resolved: Option<&str>,
+    ) -> Option<String> {
+        let idle_writes =
+            writes.iter().filter(|_| changes.is_empty()).filter_map(|write| match write {
+                PlannedStateWrite::Set { path, .. } | PlannedStateWrite::Remove { path } => {
+                    Some(path)
+                }
+                _ => None,
+            });
+        let paths = changes.iter().map(|change| &change.path).chain(idle_writes);
+        let mut others = self.unconfirmed.values().filter(|other| resolved != Some(&*other.job));
+        others.find_map(|other| {
+            let path = paths.clone().find_map(|path| other.overlapping_path(path))?;
+            Some(format!(
+                "job {} has changed {path} and waits for a confirmation; run config_confirm or \
+                 config_revert for it first",
+                other.job
+            ))
+        })
+    }
+
+    /// Saves the plan of a dry run, or starts the countdown of a change. Call it for a job that
+    /// ends ok, before its writes are committed.
+    pub(super) fn save_plan_or_arm_revert(
+        &mut self,
+        job: &mut Job,
+        pending: Option<&StagedStateChanges>,
+    ) {
+        let Some(controls) = job.controls.clone() else { return };
+        if let Some(within_s) = controls.confirm_within_s {
+            job.set_result_plan_field("confirm_within_s", json!(within_s));
+        }
+        if job.record.mode == Mode::DryRun {
+            if let Some(call_digest) = &controls.call_digest {
+                self.save_plan(job, call_digest.clone());
+            }
+        } else if let Some(within_s) = controls.confirm_within_s {
+            let config = pending.map_or(&self.config, |pending| &pending.config).clone();
+            let changes = pending.map_or(&[][..], |pending| &pending.changes);
+            self.add_unconfirmed_change(job, within_s, (&config, changes));
+        }
+    }
+}
+
+fn cannot_revert_message(what: &str) -> String {
+    format!("a revert cannot undo {what}; leave out `confirm_within_s`")
+}

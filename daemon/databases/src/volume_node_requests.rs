@@ -1,0 +1,183 @@
+//! The one-off requests that jobs send to a node: an inspection, and commands on directories.
+
+use crate::backup_requests::{BackupStoreOperation, LocalPostgresInstance, PgUpgradeOptions};
+use crate::database_config::ResolvedDatabase;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The oldest major version of PostgreSQL that the agent supports.
+pub const VERSION_MIN: u32 = 15;
+/// The error for a node without PostgreSQL.
+pub const NOT_INSTALLED: &str =
+    "PostgreSQL 15 or newer is not installed; on Debian: apt install postgresql";
+
+/// The settings file's section `databases`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DatabaseNodeSettings {
+    /// The directories in which volumes are created, by the disk's name.
+    pub disks: BTreeMap<String, PathBuf>,
+    /// The system user of all instances, if the daemon runs as root.
+    pub user: String,
+    /// Directories with PostgreSQL's programs. If empty, the usual places are searched.
+    pub programs: Vec<PathBuf>,
+}
+
+impl Default for DatabaseNodeSettings {
+    fn default() -> DatabaseNodeSettings {
+        let user = "postgres".to_owned();
+        DatabaseNodeSettings { disks: BTreeMap::new(), user, programs: Vec::new() }
+    }
+}
+
+/// A request about one volume on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeNodeRequest {
+    pub disk: String,
+    pub volume: String,
+    pub operation: VolumeOperation,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeOperation {
+    /// Changes nothing, and prints a [`DatabaseNodeInspection`].
+    Inspect {
+        ports: Vec<u16>,
+    },
+    /// Changes nothing, and prints PostgreSQL's error for each parameter that it refuses.
+    CheckParameters {
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
+    /// Changes nothing, and prints the reason, or null, why the instance in this directory could
+    /// not start with these parameters together.
+    CheckStart {
+        directory: String,
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
+    CreateVolume,
+    /// Removes the volume's directory if it is empty.
+    RemoveVolume,
+    CreateInstance(NewDataDirectoryOptions),
+    SetAdminPassword(AdminPasswordChange),
+    /// Stops the instance in this directory of the volume.
+    StopInstance {
+        directory: String,
+    },
+    /// Stops the instance, and removes its directory.
+    RemoveInstance {
+        directory: String,
+    },
+    Store {
+        remote_volume: String,
+        operation: BackupStoreOperation,
+    },
+    /// Changes nothing, and prints the percentage that the instance's running backup has copied.
+    BackupProgress {
+        directory: String,
+    },
+    /// Commits on the running primary, and waits until that commit is archived. A restore to a time
+    /// needs a later commit.
+    ArchiveCommit(LocalPostgresInstance),
+    /// Changes no data, and prints an `PgUpgradeCheckResult`.
+    CheckUpgrade(PgUpgradeOptions),
+    /// Creates a seed directory with the stopped instance's data in a newer version.
+    Upgrade(PgUpgradeOptions),
+}
+
+impl VolumeOperation {
+    /// Whether the operation may run without being a job's logged command.
+    pub fn is_query(&self) -> bool {
+        use VolumeOperation::{
+            BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
+        };
+        matches!(
+            self,
+            Inspect { .. }
+                | CheckParameters { .. }
+                | CheckStart { .. }
+                | BackupProgress { .. }
+                | CheckUpgrade(_)
+                | Store { operation: BackupStoreOperation::List { .. }, .. }
+        )
+    }
+
+    /// The time that the operation may take, in seconds.
+    pub fn timeout_s(&self) -> u64 {
+        match self {
+            VolumeOperation::CheckUpgrade(_) => 300,
+            VolumeOperation::Store { .. } if self.is_query() => 55,
+            VolumeOperation::Store { .. } | VolumeOperation::Upgrade(_) => 7 * 86_400,
+            _ if self.is_query() => 30,
+            _ => 3_600,
+        }
+    }
+}
+
+/// The options for creating a new data directory.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewDataDirectoryOptions {
+    pub directory: String,
+    /// The id of the creating job, which names the new data directory until the agent moves it.
+    pub job: String,
+    pub version: u32,
+    pub database: String,
+    /// If this is `None`, the node's daemon fills in the stored password.
+    pub admin_password: Option<String>,
+    pub parameters: BTreeMap<String, String>,
+}
+
+impl NewDataDirectoryOptions {
+    /// The options for new data of an existing database, which keeps its password.
+    pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
+        NewDataDirectoryOptions {
+            directory: database.directory_name(),
+            job,
+            version,
+            database: database.name.clone(),
+            admin_password: None,
+            parameters: database.tuning_parameters(),
+        }
+    }
+}
+
+impl std::fmt::Debug for NewDataDirectoryOptions {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("NewDataDirectoryOptions").field("job", &self.job).finish_non_exhaustive()
+    }
+}
+
+/// A new password for the owner's role, on the running primary that has this port.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct AdminPasswordChange {
+    pub version: u32,
+    pub port: u16,
+    pub password: String,
+}
+
+impl std::fmt::Debug for AdminPasswordChange {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("AdminPasswordChange").field("port", &self.port).finish_non_exhaustive()
+    }
+}
+
+/// The facts that decide whether a node can take a volume or an instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabaseNodeInspection {
+    /// The installed major versions of PostgreSQL.
+    pub versions: Vec<u32>,
+    /// The path of the volume's directory.
+    pub directory: PathBuf,
+    /// The entries of the volume's directory. `None` if it does not exist.
+    pub entries: Option<Vec<String>>,
+    pub free_bytes: u64,
+    pub memory_bytes: u64,
+    /// The requested ports on which the node can listen.
+    pub free_ports: Vec<u16>,
+}

@@ -1,0 +1,122 @@
+//! Parses image metadata, both in Tiebeam's own format and in that of HPE's Firmware Action
+//! Service.
+
+use super::image::FirmwareImageMetadata;
+use serde_json::{Value, json};
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+const LIST_FIELDS: [&str; 9] = [
+    "fits/classes",
+    "fits/ids",
+    "fits/makers",
+    "fits/models",
+    "fits/pci",
+    "fits/systems",
+    "fits/targets",
+    "needs/power",
+    "tags",
+];
+
+/// An image in a package, before its file is read.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PackagedImageDescription {
+    /// The image's name, if the description gives one.
+    pub name: Option<String>,
+    /// The file's path, relative to the description's directory.
+    pub file: String,
+    /// The image's fields, validated by [`FirmwareImageMetadata::parse`].
+    pub fields: Value,
+}
+
+/// Parses a JSON file that contains one firmware image description or a list of them.
+///
+/// # Errors
+/// Returns the error of the first invalid description.
+pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<PackagedImageDescription>, String> {
+    let text = tiebeam_proto::pem::text(bytes);
+    let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
+    if let Content::Map(members) = &mut all.content
+        && let Some(at) = members.iter().position(|(name, _)| name.text == "images")
+    {
+        all = members.swap_remove(at).1;
+    }
+    let nodes = match all.content {
+        Content::List(list) if !list.is_empty() => list,
+        _ => vec![all],
+    };
+    let read_one = |mut node: Node| {
+        node.keep_strings(&["/fits", "/models", "/tags"]);
+        parse_image_description(node.to_value().map_err(|why| why.to_string())?)
+    };
+    nodes.into_iter().map(read_one).collect()
+}
+
+fn parse_image_description(given: Value) -> Result<PackagedImageDescription, String> {
+    let own =
+        if given["firmwareVersion"].is_null() { given } else { convert_hpe_fas_metadata(&given) };
+    let mut fields = merge_patch(None, &own);
+    let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
+    let map = map.ok_or("`version` is missing")?;
+    let mut text = |key: &str| Some(map.remove(key)?.as_str()?.to_owned());
+    let (name, file) = (text("name"), text("file").ok_or("`file` must name the image's file")?);
+    if let Some(Err(why)) = name.as_deref().map(tiebeam_inventory::name_validation::validate_name) {
+        return Err(format!("`name` of the description: {why}"));
+    }
+    normalise_list_fields(&mut fields);
+    FirmwareImageMetadata::parse(&fields).map_err(|error| error.message)?;
+    Ok(PackagedImageDescription { name, file, fields })
+}
+
+/// Converts list fields into lists of strings. For example, `ids: 159` becomes `["159"]`, and
+/// `power: [on]`, which YAML reads as true, becomes `["on"]`.
+pub fn normalise_list_fields(fields: &mut Value) {
+    for field in LIST_FIELDS {
+        let Some(list) = fields.pointer_mut(&format!("/{field}")) else { continue };
+        let text = |item: Value| match item {
+            Value::Bool(is_on) => json!(if is_on { "on" } else { "off" }),
+            Value::Number(number) => json!(number.to_string()),
+            Value::String(word) if field == "needs/power" => json!(word.to_lowercase()),
+            other => other,
+        };
+        *list = match list.take() {
+            Value::Null => Value::Null,
+            Value::Array(items) => items.into_iter().map(text).collect(),
+            single => json!([text(single)]),
+        };
+    }
+}
+
+fn convert_hpe_fas_metadata(given: &Value) -> Value {
+    let filled = |key: &str| given[key].as_str().filter(|text| !text.is_empty());
+    let first = |keys: &[&str]| keys.iter().find_map(|key| given.get(key)).unwrap_or(&Value::Null);
+    let targets = first(&["targets", "target"]);
+    let words = targets.to_string().to_lowercase();
+    let signs =
+        [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
+    let component = signs.iter().find(|(sign, _)| words.contains(sign)).map(|(_, name)| *name);
+    let restart = match (given["needManualReboot"].as_bool(), filled("forceResetType")) {
+        (Some(false), _) | (None, None) => None,
+        _ if component == Some("bmc") => Some("bmc"),
+        (_, Some("PowerCycle" | "ForceOff")) => Some("cold"),
+        _ => Some("host"),
+    };
+    json!({
+        "file": first(&["fileName", "filename"]),
+        "component": component,
+        "version": given["firmwareVersion"],
+        "order": filled("semanticFirmwareVersion"),
+        "tags": given["tags"],
+        "fits": {
+            // The packages say "intel" where BMCs say "Intel Corporation".
+            "makers": filled("manufacturer").map(|maker| format!("{maker}*")),
+            "models": given["models"],
+            "ids": first(&["softwareIds", "softwareIDs", "softwareId", "softwareID"]),
+            "targets": targets,
+        },
+        "needs": given.get("allowableDeviceStates").map(|states| json!({"power": states})),
+        "restart": restart,
+        "wait_s": given["waitTimeBeforeManualRebootSeconds"],
+        "settle_s": given["waitTimeAfterRebootSeconds"],
+    })
+}

@@ -1,0 +1,54 @@
+//! Builds the submission of a schedule's run that the master could not admit.
+//!
+//! Such a run still gets a job, so that the history says why nothing happened at that time.
+
+use crate::call_admission::JobCallContext;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::deferred_jobs::JobStartWindow;
+use tiebeam_core::job_change_control::JobChangeControlOptions;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::raft_proposal::JobSubmission;
+use tiebeam_core::schedules::{REASON_PREFIX, ScheduledRun};
+use tiebeam_proto::record::Mode;
+
+/// The submission has no parameters, because they were not validated and may hold a secret.
+pub fn refused_run_submission(
+    state: &State,
+    declaration: &JobDeclaration,
+    caller: JobCallContext,
+    (master, term): (u32, u64),
+    run: ScheduledRun,
+) -> JobSubmission {
+    let start = JobStartWindow {
+        not_before: Some(run.due),
+        within_us: 0,
+        lasts_us: 0,
+        is_patient: false,
+        credential_revision: None,
+    };
+    JobSubmission {
+        name: declaration.name.into(),
+        kind: declaration.kind,
+        credential_revision: state.user_entry_revision(&caller.user).unwrap_or(0),
+        user: caller.user.into(),
+        reason: Some(format!("{REASON_PREFIX}{}", run.schedule)),
+        mode: Mode::Scheduled,
+        parameters: Arc::default(),
+        nonce: Some(caller.nonce),
+        inputs: None,
+        request: caller.request,
+        request_key: None,
+        needs: Arc::default(),
+        locks: Arc::default(),
+        master,
+        term,
+        deadline_us: 0,
+        submitted: caller.submitted,
+        start: Some(start),
+        controls: Some(Arc::new(JobChangeControlOptions {
+            scheduled: Some(run),
+            ..JobChangeControlOptions::default()
+        })),
+    }
+}

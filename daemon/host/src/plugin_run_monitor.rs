@@ -1,0 +1,73 @@
+//! The shim's part in a plug-in's run: the run's folder, its limits and its result.
+
+use crate::command_journal::CommandDir;
+use crate::command_spec::LaunchSpec;
+use crate::output_capture::Redactor;
+use crate::plugin_run_folder::PluginRunFolder;
+use crate::process_tree::ProcessTree;
+use crate::program_result::parse_result;
+use crate::resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
+use crate::sandbox::{Sandbox, is_landlock_available};
+use std::io;
+use std::time::Instant;
+use tiebeamd_store::durable_file::replace_atomically;
+use zeroize::Zeroizing;
+
+pub(crate) struct PluginRunMonitor {
+    sandbox: Sandbox,
+    folder: PluginRunFolder,
+    redactor: Redactor,
+    pub measure_at: Instant,
+    exceeded: Option<String>,
+}
+
+impl PluginRunMonitor {
+    /// Returns `None` for a command without a sandbox.
+    pub fn begin(launch: &LaunchSpec, secrets: &[String]) -> io::Result<Option<PluginRunMonitor>> {
+        let Some(sandbox) = &launch.sandbox else { return Ok(None) };
+        Ok(Some(PluginRunMonitor {
+            folder: PluginRunFolder::create(sandbox, &launch.account)?,
+            sandbox: sandbox.clone(),
+            redactor: Redactor::new(secrets.to_vec(), &[]),
+            measure_at: Instant::now() + MEASURE_INTERVAL,
+            exceeded: None,
+        }))
+    }
+
+    /// Kills the processes if a measurement is due and they have exceeded a limit.
+    pub fn enforce_limits(&mut self, tree: &ProcessTree) {
+        if Instant::now() < self.measure_at {
+            return;
+        }
+        if self.exceeded.is_none() {
+            self.exceeded = describe_exceeded_limit(&self.sandbox, &tree.running_pids());
+        }
+        if self.exceeded.is_some() {
+            tree.kill();
+        }
+        self.measure_at = Instant::now() + MEASURE_INTERVAL;
+    }
+
+    pub fn missing_landlock_warning(&self) -> Option<String> {
+        let text = "this kernel has no Landlock, so only its system user confined the program";
+        (!is_landlock_available()).then(|| text.to_owned())
+    }
+
+    /// Stores the program's result durably in the command's directory.
+    ///
+    /// # Errors
+    /// The reason why the run has failed, whatever its exit status.
+    pub fn finish(mut self, dir: &CommandDir) -> Result<(), String> {
+        if let Some(limit) = self.exceeded {
+            return Err(format!("it was killed: {limit}"));
+        }
+        let bytes = self.folder.read_result();
+        let bytes = bytes.map_err(|error| format!("its result cannot be read: {error}"))?;
+        let parsed = parse_result(&bytes, self.sandbox.may_merge, &mut self.redactor)?;
+        let Some(result) = parsed else { return Ok(()) };
+        let json = Zeroizing::new(serde_json::to_vec(&result).unwrap_or_default());
+        replace_atomically(&dir.result_path(), &json, 0o600)
+            .map_err(|error| format!("its result cannot be kept: {}", error.source))?;
+        result.error.map_or(Ok(()), Err)
+    }
+}

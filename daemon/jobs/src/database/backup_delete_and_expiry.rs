@@ -1,0 +1,176 @@
+//! `db_backups_delete` and `db_backup_change_expiration`: remove backups, or change how long they
+//! are kept.
+
+use super::backup_lookup::{self, RemoteVolumeBackups, backup_path};
+use super::backup_params::{self, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
+use super::database_lookup::{self, DB_NAME};
+use crate::backup_stores::{SECTION, backup_store_client, remote_volume_operation};
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_targets::JobTargets;
+use tiebeam_databases::backup_catalog::StoredBackup;
+use tiebeam_databases::backup_requests::BackupStoreOperation;
+use tiebeam_databases::database_config;
+
+pub(crate) static DELETE: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backups_delete",
+        summary: "Delete backups of a database",
+        description: "Also removes the WAL that only they need. This cannot be undone. The job is \
+            declined for a backup that another one builds on, and for the last backup of the \
+            archive that is in use.",
+        params: &[
+            DB_NAME,
+            Param::mandatory("backup_list", ParamType::Lines, "the ids from db_backup_list"),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also those of an earlier or another cluster's database of this name",
+            ),
+        ],
+        examples: &[r#"{"db_name": "shop",
+            "backup_list": ["10000 shop/id_7/level_0/node_0/backup_202611210200 shop"]}"#],
+        ..backup_params::ACT
+    },
+    run: |run| Box::pin(async move { run_store_plan(&run, plan_deletion(&run)).await }),
+};
+
+pub(crate) static CHANGE_EXPIRATION: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_backup_change_expiration",
+        summary: "Change when backups expire",
+        description: "A backup that has expired is removed by the database's next backup.",
+        params: &[
+            VOLUME_NAME,
+            VOLUME_ID,
+            Param::mandatory(
+                "backup_files",
+                ParamType::Line,
+                "the start of the backups' `path`, such as shop/id_7/level_0",
+            ),
+            Param::mandatory(
+                "expire_time",
+                ParamType::IntOrLine,
+                "a time in UTC such as 2027-05-14 05:00:00, a duration, or empty for never",
+            ),
+        ],
+        examples: &[r#"{"backup_volume_name": "depot", "backup_files": "shop/id_7/level_0",
+            "expire_time": "2027-05-14 05:00:00"}"#],
+        locks: |_, params| {
+            let files = params.get("backup_files").and_then(Value::as_str).unwrap_or_default();
+            vec![backup_params::backups_lock(files.split('/').next().unwrap_or_default())]
+        },
+        precheck: backup_params::check_level_and_expiry,
+        state_check: |state, _, params| resolve_backup_volume(state, params).map(drop),
+        targets: |state, _, params| {
+            let (volume, _) = resolve_backup_volume(state, params)?;
+            Ok(JobTargets::default().with_config_dependency(state, &[SECTION, &volume]))
+        },
+        ..backup_params::ACT
+    },
+    run: |run| Box::pin(async move { run_store_plan(&run, plan_expiration(&run)).await }),
+};
+
+/// The requests that a job has decided on, each with its remote volume.
+#[derive(Serialize, Deserialize)]
+struct BackupStorePlan {
+    node: u32,
+    requests: Vec<(String, BackupStoreOperation)>,
+}
+
+async fn run_store_plan(
+    run: &Run,
+    decide: impl Future<Output = Result<BackupStorePlan, JobError>>,
+) -> Result<Value, JobError> {
+    let plan = run.memoize_across_reruns("plan", decide).await?;
+    for (number, (volume, request)) in plan.requests.into_iter().enumerate() {
+        let operation = remote_volume_operation(&volume, request);
+        backup_store_client(run)
+            .run_command(&format!("store-{number}"), plan.node, operation)
+            .await?;
+    }
+    Ok(Value::Null)
+}
+
+/// Declines the deletion of `chosen`, which are of one archive, unless that leaves it whole.
+fn check_backups_deletable(
+    run: &Run,
+    volume: &RemoteVolumeBackups,
+    chosen: &[&StoredBackup],
+) -> Result<(), JobError> {
+    let Some(archive) = chosen.first().map(|backup| &backup.archive) else { return Ok(()) };
+    let in_archive = volume.listing.backups.iter().filter(|backup| backup.archive == *archive);
+    let kept = Vec::from_iter(in_archive.filter(|backup| !chosen.contains(backup)));
+    for backup in &kept {
+        if let Some(needed) =
+            volume.listing.parent_backup(backup).filter(|prior| chosen.contains(prior))
+        {
+            let [needed, backup] = [needed, backup].map(backup_path);
+            return Err(JobError::Declined(format!("{backup} builds on {needed}: delete both")));
+        }
+    }
+    let mut databases = database_config::databases(&run.state()).into_values();
+    let is_in_use =
+        databases.any(|one| one.active_archive().is_some_and(|own| own.name == *archive));
+    if is_in_use && !kept.iter().any(|backup| backup.confirmed_us.is_some()) {
+        let why = "the archive that is in use would have no full backup: make a new one first";
+        return Err(JobError::Declined(why.to_owned()));
+    }
+    Ok(())
+}
+
+async fn plan_deletion(run: &Run) -> Result<BackupStorePlan, JobError> {
+    let database = database_lookup::find_database(&run.state(), run.params())?;
+    let node = backup_lookup::find_online_database_node(run, &database)?;
+    let volumes = backup_lookup::list_backups_per_volume(run, node, None, None).await?;
+    let mut by_archive = BTreeMap::new();
+    for id in run.list_param("backup_list") {
+        let (volume, backup) = backup_lookup::find_backup(&volumes, &id)?;
+        if backup.database != database.name {
+            let why = format!("{id} is a backup of {}, not of {}", backup.database, database.name);
+            return Err(JobError::Declined(why));
+        }
+        if backup.database_id != database.config.id && !run.bool_param("force", false) {
+            return Err(JobError::Declined(format!(
+                "{id} is of another database of this name, which may still use it: give force"
+            )));
+        }
+        let key = (&volume.name, &backup.archive);
+        by_archive.entry(key).or_insert((volume, Vec::new())).1.push(backup);
+    }
+    let mut requests = Vec::new();
+    for ((name, archive), (volume, chosen)) in by_archive {
+        check_backups_deletable(run, volume, &chosen)?;
+        let labels = chosen.iter().map(|backup| backup.label.clone()).collect();
+        requests.push((
+            name.clone(),
+            BackupStoreOperation::Remove { archive: archive.clone(), labels },
+        ));
+    }
+    Ok(BackupStorePlan { node, requests })
+}
+
+async fn plan_expiration(run: &Run) -> Result<BackupStorePlan, JobError> {
+    let node = crate::backup_stores::node_with_pgbackrest(run);
+    let volume = resolve_backup_volume(&run.state(), run.params())?;
+    let volume = backup_lookup::list_backups_on_volume(run, node, volume, None).await?;
+    let expires_s = backup_params::parse_expiry_s(run.params(), "expire_time", run.clock().now())?;
+    let files = run.str_param("backup_files").unwrap_or_default().trim_end_matches('/');
+    let is_named =
+        |one: &&StoredBackup| format!("{}/", backup_path(one)).starts_with(&format!("{files}/"));
+    let request = |backup: &StoredBackup| {
+        let archive = backup.archive.clone();
+        let label = backup.label.clone();
+        (volume.name.clone(), BackupStoreOperation::SetExpiry { archive, label, expires_s })
+    };
+    let requests = Vec::from_iter(volume.listing.backups.iter().filter(is_named).map(request));
+    if requests.is_empty() {
+        let why =
+            format!("no backup's path begins with {files:.200}: db_backup_list has the paths");
+        return Err(JobError::Declined(why));
+    }
+    Ok(BackupStorePlan { node, requests })
+}

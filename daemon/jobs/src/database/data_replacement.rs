@@ -1,0 +1,115 @@
+//! Replaces the data of a stopped database by a directory that a command has built on one node.
+//! `db_reset`, `db_restore` and an upgrade share these steps.
+
+use super::{database_lookup, db_set, node_capacity_checks};
+use crate::JobError;
+use crate::data_volumes::{VolumeOperationClient, is_online};
+use crate::database_handle::DatabaseHandle;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
+use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::size_units::format_size;
+
+/// The defaults for a job that builds new data.
+pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
+    locks: |_, params| {
+        vec![JobPathLock::write(directories_lock_path(database_lookup::database_name(params)))]
+    },
+    ..database_lookup::CHANGE
+};
+
+/// The node that builds the new data.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DatabaseSeedNode {
+    /// The epoch in which the database was found stopped.
+    pub epoch: u32,
+    pub node: u32,
+}
+
+impl DatabaseSeedNode {
+    /// The first active node whose instance has stopped.
+    pub(super) fn choose(
+        database: &DatabaseHandle<'_>,
+        health: &DatabaseHealth,
+    ) -> Result<DatabaseSeedNode, JobError> {
+        let mut active = health.database.config.active.iter().copied();
+        let Some(node) = active.find(|node| health.has_stopped(*node)) else {
+            let why = database.describe_health(health);
+            return Err(JobError::Declined(format!("no active node can take the new data: {why}")));
+        };
+        let epoch = health.database.failover.as_ref().map_or(0, |state| state.epoch);
+        Ok(DatabaseSeedNode { epoch, node })
+    }
+
+    /// Makes the job's seed directory the database's data, and waits until the node has moved it
+    /// into place. The old data is set aside.
+    pub(super) async fn activate_new_data(
+        &self,
+        database: &DatabaseHandle<'_>,
+        timeline: u32,
+        version: u32,
+    ) -> Result<(), JobError> {
+        let job = database.run.job_id();
+        let seeded = DatabaseFailoverStep::Seeded { node: self.node, timeline, job: job.clone() };
+        database.propose_step(self.epoch, seeded).await?;
+        let new_base = |health: &DatabaseHealth| {
+            let state = health.database.failover.as_ref().filter(|state| state.seed == job);
+            let started =
+                || JobError::Conflict(format!("another job has started {}", database.name));
+            state.map(|state| state.base).ok_or_else(started)
+        };
+        let health = database.health().await?;
+        new_base(&health)?;
+        if health.database.config.version != version {
+            set_postgres_version(database, version).await?;
+        }
+        let has_new_data = |health: &DatabaseHealth| {
+            let base = new_base(health)?;
+            Ok(health.status(self.node).is_some_and(|status| status.data_base == base))
+        };
+        database.wait_until("taken its new data", has_new_data).await?;
+        if health.database.config.archive.is_some() {
+            database.run.warn("the new data has no WAL archive until you run db_backup_start");
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn set_postgres_version(
+    database: &DatabaseHandle<'_>,
+    version: u32,
+) -> Result<(), JobError> {
+    db_set::run_db_set_job(database, "version", json!({"set": {"version": version}}))
+        .await
+        .map(drop)
+}
+
+/// Declines the job unless each online node has this version of PostgreSQL, and each active one has
+/// room for `bytes` beside its old data.
+pub(super) async fn check_version_and_space(
+    requester: &VolumeOperationClient<'_>,
+    database: &ResolvedDatabase,
+    version: u32,
+    bytes: u64,
+) -> Result<(), JobError> {
+    let nodes = database.config.all_configured_nodes().into_iter();
+    for node in nodes.filter(|node| is_online(requester.run, *node)) {
+        let found = node_capacity_checks::inspect_node(requester, node, &[]).await?;
+        if !found.versions.contains(&version) {
+            let why = format!("PostgreSQL {version} is not installed: install it first");
+            return Err(requester.decline(node, why));
+        }
+        let needed = bytes + FREE_BYTES_MIN;
+        if database.config.active.contains(&node) && found.free_bytes < needed {
+            let [needed, free] = [needed, found.free_bytes].map(format_size);
+            let why = format!("the new data needs {needed} beside the old, and {free} is free");
+            return Err(requester.decline(node, why));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! Checks that a node can take an instance: its PostgreSQL, disk space, memory and port.
+
+use crate::JobError;
+use crate::data_volumes::VolumeOperationClient;
+use std::collections::BTreeMap;
+use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
+use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::size_units::{format_size, parse_size};
+use tiebeam_databases::volume_node_requests::{
+    DatabaseNodeInspection, NOT_INSTALLED, VolumeOperation,
+};
+
+/// A new instance needs this much free space, so that it does not begin read-only.
+const FREE_BYTES_NEEDED: u64 = 2 * FREE_BYTES_MIN;
+
+/// Declines the job if the node is offline, or lacks PostgreSQL or the disk.
+pub(super) async fn inspect_node(
+    requester: &VolumeOperationClient<'_>,
+    node: u32,
+    ports: &[u16],
+) -> Result<DatabaseNodeInspection, JobError> {
+    let inspect = VolumeOperation::Inspect { ports: ports.to_vec() };
+    let found: DatabaseNodeInspection = requester.query(node, inspect).await?;
+    if found.versions.is_empty() {
+        return Err(requester.decline(node, NOT_INSTALLED));
+    }
+    Ok(found)
+}
+
+pub(super) fn check_disk_space(
+    requester: &VolumeOperationClient<'_>,
+    node: u32,
+    found: &DatabaseNodeInspection,
+) -> Result<(), JobError> {
+    if found.free_bytes >= FREE_BYTES_NEEDED {
+        return Ok(());
+    }
+    let why = format!(
+        "a database needs {}, and {} has {} free: free some space",
+        format_size(FREE_BYTES_NEEDED),
+        found.directory.display(),
+        format_size(found.free_bytes)
+    );
+    Err(requester.decline(node, why))
+}
+
+pub(super) fn check_memory(
+    requester: &VolumeOperationClient<'_>,
+    node: u32,
+    found: &DatabaseNodeInspection,
+    config: &DatabaseConfig,
+) -> Result<(), JobError> {
+    if found.memory_bytes >= parse_size(&config.memory).unwrap_or_default() {
+        return Ok(());
+    }
+    let present = format_size(found.memory_bytes);
+    let why = format!("`mem_size` is {}, and the node has {present}: lower it", config.memory);
+    Err(requester.decline(node, why))
+}
+
+/// The name of a database that has the port on one of `nodes`.
+pub(super) fn database_using_port<'a>(
+    databases: &'a BTreeMap<String, ResolvedDatabase>,
+    nodes: &[u32],
+    port: u16,
+) -> Option<&'a str> {
+    let has_port = |other: &&ResolvedDatabase| {
+        other.config.port == port && nodes.iter().any(|node| other.agent_nodes().contains(node))
+    };
+    databases.values().find(has_port).map(|other| other.name.as_str())
+}
+
+/// Those of a node's free ports that no stopped database has either. `given` is the only port that
+/// was asked for, if there is one.
+pub(super) fn unused_ports(
+    requester: &VolumeOperationClient<'_>,
+    node: u32,
+    mut ports: Vec<u16>,
+    given: Option<u16>,
+) -> Result<Vec<u16>, JobError> {
+    let databases = database_config::databases(&requester.run.state());
+    ports.retain(|port| database_using_port(&databases, &[node], *port).is_none());
+    if !ports.is_empty() {
+        return Ok(ports);
+    }
+    let why = match given.map(|port| (port, database_using_port(&databases, &[node], port))) {
+        Some((port, Some(other))) => format!("the database {other} has the port {port}"),
+        Some((port, None)) => format!("another program listens on the port {port}"),
+        None => "none of the default ports is free on all nodes".to_owned(),
+    };
+    Err(requester.decline(node, format!("{why}: give another `port`")))
+}

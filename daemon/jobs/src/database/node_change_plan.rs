@@ -1,0 +1,214 @@
+//! Checks a change of a database's nodes against its health, and computes the new lists.
+
+use super::{database_lookup, db_switchover, node_capacity_checks};
+use crate::data_volumes::{self, VolumeOperationClient};
+use crate::database_handle::DatabaseHandle;
+use crate::database_switchover::PostgresRestartRequest;
+use crate::{JobError, node_selector};
+use serde::{Deserialize, Serialize};
+use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
+use tiebeam_databases::database_health::DatabaseHealth;
+
+#[derive(Clone, Copy)]
+pub(super) enum DatabaseNodeOperation {
+    AddReserves,
+    RemoveReserves,
+    Suspend,
+    Resume,
+    Enlarge,
+}
+
+/// The result of the checks, which is memoized.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct DatabaseNodeChangePlan {
+    pub old: DatabaseConfig,
+    pub new: DatabaseConfig,
+    pub switchover: Option<PostgresRestartRequest>,
+    /// The nodes that lack the volume's directory.
+    pub without_volume: Vec<u32>,
+    /// The removed nodes whose instance directory has no data.
+    pub empty_directories: Vec<u32>,
+    pub warnings: Vec<String>,
+}
+
+/// Plans one change against the newest health.
+struct DatabaseNodeChangePlanner<'a> {
+    database: &'a DatabaseHandle<'a>,
+    health: DatabaseHealth,
+    change: DatabaseNodeChangePlan,
+}
+
+impl DatabaseNodeChangePlanner<'_> {
+    fn decline(&self, node: u32, why: &str) -> JobError {
+        JobError::Declined(format!("{} {why}", self.database.node_name(node)))
+    }
+
+    /// The nodes of `node_list`. A node that has left the cluster is known by its id.
+    fn requested_nodes(&self) -> Result<Vec<u32>, JobError> {
+        let run = self.database.run;
+        let listed = self.change.old.all_configured_nodes();
+        let mut nodes = Vec::new();
+        for selector in run.list_param("node_list") {
+            let selected = match selector.parse().ok().filter(|node| listed.contains(node)) {
+                Some(node) => vec![node],
+                None => node_selector::nodes_from_selectors(run, "node_list", &[selector].into())?,
+            };
+            nodes.extend(Vec::from_iter(selected.into_iter().filter(|n| !nodes.contains(n))));
+        }
+        if nodes.is_empty() {
+            return Err(JobError::Declined("`node_list` is empty: name a node".to_owned()));
+        }
+        Ok(nodes)
+    }
+
+    fn requested_database_nodes(&self) -> Result<Vec<u32>, JobError> {
+        let nodes = self.requested_nodes()?;
+        let listed = self.change.old.all_configured_nodes();
+        let why = format!("is no node of {}, whose nodes are {listed:?}", self.database.name);
+        match nodes.iter().find(|node| !listed.contains(node)) {
+            Some(node) => Err(self.decline(*node, &why)),
+            None => Ok(nodes),
+        }
+    }
+
+    async fn add_reserves(&mut self) -> Result<(), JobError> {
+        let database = &self.health.database;
+        let config = &database.config;
+        let requester = VolumeOperationClient::for_database(self.database.run, database);
+        for node in
+            self.requested_nodes()?.into_iter().filter(|node| !config.reserve.contains(node))
+        {
+            if config.active.contains(&node) {
+                return Err(self.decline(node, "is an active node already"));
+            }
+            if config.suspended.contains(&node) {
+                return Err(self.decline(node, "is suspended: use db_resume_nodes"));
+            }
+            let found =
+                node_capacity_checks::inspect_node(&requester, node, &[config.port]).await?;
+            if !found.versions.contains(&config.version) {
+                let why = format!("lacks PostgreSQL {}: install it", config.version);
+                return Err(self.decline(node, &why));
+            }
+            node_capacity_checks::check_disk_space(&requester, node, &found)?;
+            node_capacity_checks::check_memory(&requester, node, &found, config)?;
+            if found.entries.is_none() {
+                self.change.without_volume.push(node);
+            }
+            node_capacity_checks::unused_ports(
+                &requester,
+                node,
+                found.free_ports,
+                Some(config.port),
+            )?;
+            self.change.new.reserve.push(node);
+        }
+        Ok(())
+    }
+
+    fn remove_reserves(&mut self) -> Result<(), JobError> {
+        let nodes = self.requested_database_nodes()?;
+        for node in nodes.iter().copied() {
+            if self.change.old.active.contains(&node) {
+                return Err(self.decline(node, "is an active node: use db_suspend_nodes first"));
+            }
+            if self.health.instances.contains_key(&node) {
+                return Err(self.decline(node, "is needed until a standby has caught up: wait"));
+            }
+            let status = self.health.status(node);
+            if status.is_some_and(|status| !status.has_data && status.set_aside.is_empty()) {
+                self.change.empty_directories.push(node);
+                continue;
+            }
+            self.change.warnings.push(format!(
+                "{} keeps {}/{}",
+                self.database.node_name(node),
+                self.change.old.volume,
+                self.health.database.directory_name()
+            ));
+        }
+        self.change.new.remove_spare_nodes(&nodes);
+        Ok(())
+    }
+
+    fn suspend(&mut self) -> Result<(), JobError> {
+        let nodes = self.requested_database_nodes()?;
+        let health = &self.health;
+        self.change.new.suspend_nodes(&nodes, |node| health.is_usable(node));
+        let last = health.database.failover.as_ref().map_or(0, |state| state.last);
+        let DatabaseNodeChangePlan { old, new, .. } = &self.change;
+        if old.running && new.active != old.active {
+            database_lookup::require_running_primary(self.database, health)?;
+            let usable = new.active.iter().filter(|node| health.is_usable(**node)).count();
+            if new.strict && usable < 2 {
+                let why = format!("`strict` needs 2 healthy active nodes, and {usable} would stay");
+                return Err(JobError::Declined(why));
+            }
+        }
+        if !nodes.contains(&last) {
+            return Ok(());
+        }
+        if !self.change.old.running {
+            return Err(self.decline(last, "has the newest data: use db_start first"));
+        }
+        let mut staying = self.change.old.active.clone();
+        staying.retain(|node| !nodes.contains(node));
+        let switchover = db_switchover::plan_switchover(self.database, health, staying)?;
+        self.change.switchover = Some(switchover);
+        Ok(())
+    }
+
+    fn resume(&mut self) -> Result<(), JobError> {
+        let mut nodes = self.requested_database_nodes()?;
+        nodes.retain(|node| self.change.old.suspended.contains(node));
+        if let Some(node) = nodes.iter().find(|n| !data_volumes::is_online(self.database.run, **n))
+        {
+            return Err(self.decline(*node, "is offline: start it first"));
+        }
+        self.change.new.resume_nodes(&nodes);
+        Ok(())
+    }
+
+    fn activate_reserve_nodes(&mut self) -> Result<(), JobError> {
+        let count = self.database.run.int_param("num_new_nodes").unwrap_or(1) as usize;
+        let DatabaseNodeChangePlan { old, new, .. } = &mut self.change;
+        if old.active.len() + count > INSTANCES_MAX {
+            return Err(JobError::Declined(format!(
+                "`num_new_nodes` is {count}, and {} are active: a database has {INSTANCES_MAX} \
+                 instances at most",
+                old.active.len()
+            )));
+        }
+        new.activate_reserves(count, |node| self.health.is_usable(node));
+        let usable = new.active.len() - old.active.len();
+        if usable < count {
+            return Err(JobError::Declined(format!(
+                "`num_new_nodes` is {count}, and {usable} of {} reserves are healthy: \
+                 use db_add_reserve_nodes",
+                old.reserve.len()
+            )));
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn plan_change(
+    database: &DatabaseHandle<'_>,
+    operation: DatabaseNodeOperation,
+) -> Result<DatabaseNodeChangePlan, JobError> {
+    let health = database_lookup::ensure_changeable(database).await?;
+    let old = health.database.config.clone();
+    let change =
+        DatabaseNodeChangePlan { new: old.clone(), old, ..DatabaseNodeChangePlan::default() };
+    let mut planner = DatabaseNodeChangePlanner { database, health, change };
+    match operation {
+        DatabaseNodeOperation::AddReserves => planner.add_reserves().await?,
+        DatabaseNodeOperation::RemoveReserves => planner.remove_reserves()?,
+        DatabaseNodeOperation::Suspend => planner.suspend()?,
+        DatabaseNodeOperation::Resume => planner.resume()?,
+        DatabaseNodeOperation::Enlarge => planner.activate_reserve_nodes()?,
+    }
+    let redundancy = planner.health.database.volume.redundancy;
+    planner.change.new.validate_strict_replication(redundancy).map_err(JobError::Declined)?;
+    Ok(planner.change)
+}

@@ -1,0 +1,331 @@
+//! A job's handle to one device. It polls the device, and sends each request at most once.
+
+use super::action_params::DeviceActionParams;
+use crate::devices::probe_requests;
+use crate::{CommandRequest, JobError, Run};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::Job;
+use tiebeam_core::device_action::{DeviceCommandFlags, EXPIRED};
+use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, DeviceCheckFailure};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::CommandRecord;
+
+/// Seconds to wait for an online node that can reach the device. A newly elected master reports
+/// nodes as offline until it hears from them.
+const CONTACT_WAIT_S: u64 = 3;
+/// Number of trailing lines of a command's output that a request's summary message includes.
+const MESSAGE_LINES: usize = 8;
+/// The key under which a job records that it gave up. When a new master runs the job function
+/// again, the job must end with the recorded outcome.
+pub(crate) const GAVE_UP_KEY: &str = "gave-up";
+
+/// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
+/// request counts as an action on the device, so the job's first such request consumes one use of a
+/// permit.
+pub(crate) const DEVICE_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { expires: true, counts: true, restores: false };
+/// The policy for a request to another system, such as a workload scheduler or a ticket system.
+pub(crate) const EXTERNAL_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { counts: false, ..DEVICE_POLICY };
+/// The policy for a request that reverts an earlier step of the job.
+pub(crate) const RESTORE_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { restores: true, ..EXTERNAL_POLICY };
+
+/// The extent to which a request reached the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeviceRequestDelivery {
+    /// No part of the request was sent to the device. This is known for certain.
+    NotSent,
+    /// The request was carried out completely.
+    Complete,
+    /// The device may have received part or all of the request, and nothing more will be sent.
+    Partial,
+    /// The command that sends the request may still run. Only a request without an expiry can end
+    /// in this state.
+    InDoubt,
+}
+
+pub(crate) struct DeviceRequestResult {
+    pub sent: DeviceRequestDelivery,
+    /// A one-line summary for messages.
+    pub message: String,
+    pub output: String,
+}
+
+impl DeviceRequestResult {
+    fn from_record(record: CommandRecord) -> DeviceRequestResult {
+        let sent = match record.status {
+            _ if !record.is_definite() => DeviceRequestDelivery::InDoubt,
+            _ if record.result == EXPIRED => DeviceRequestDelivery::Partial,
+            Some(0) => DeviceRequestDelivery::Complete,
+            status if status == Some(NOT_SENT.into()) || record.started.is_none() => {
+                DeviceRequestDelivery::NotSent
+            }
+            _ => DeviceRequestDelivery::Partial,
+        };
+        let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
+        let message = check_result::sanitize_line(
+            &lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "),
+        );
+        let message = match sent {
+            DeviceRequestDelivery::NotSent => {
+                format!("node {} sent nothing: {message}", record.node)
+            }
+            _ => message,
+        };
+        DeviceRequestResult { sent, message, output: record.output }
+    }
+
+    fn without_record(sent: DeviceRequestDelivery, message: String) -> DeviceRequestResult {
+        DeviceRequestResult { sent, message, output: String::new() }
+    }
+}
+
+/// Converts a failed device health check into a job error whose output is the failure's kind.
+pub(crate) fn failed_check_to_job_error(failure: &DeviceCheckFailure) -> JobError {
+    let text = format!("nothing more is sent: {failure}");
+    JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
+}
+
+/// One device and the job that acts on it.
+pub(crate) struct DeviceActionContext<'a> {
+    /// The context of the running job.
+    pub run: &'a Run,
+    /// The device registry as of the job's start, so that every replay of the job function issues
+    /// the same commands.
+    pub registry: &'a DeviceRegistry,
+    pub call: &'a DeviceActionParams,
+    /// The device.
+    pub device: &'a Device,
+    term: u64,
+}
+
+impl<'a> DeviceActionContext<'a> {
+    /// Creates a handle for one execution of the job function, bound to the current raft term.
+    pub fn new(
+        run: &'a Run,
+        registry: &'a DeviceRegistry,
+        call: &'a DeviceActionParams,
+        device: &'a Device,
+    ) -> Self {
+        DeviceActionContext { run, registry, call, device, term: run.raft_term() }
+    }
+
+    /// The device's canonical name in the registry.
+    pub fn name(&self) -> &str {
+        &self.device.target.name
+    }
+
+    /// The job's current state. Fails if the raft term has changed, because another master then
+    /// owns the job. This execution must make no further decisions, even if its node becomes the
+    /// master again.
+    pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
+        let job = self.run.world().own_job().filter(|_| self.run.raft_term() == self.term);
+        job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
+    }
+
+    /// Fails if the job has recorded that it aborted, was cancelled or has passed its deadline, so
+    /// that the job starts no further work on the device.
+    pub fn ensure_not_stopped(&self) -> Result<(), JobError> {
+        let job = self.current_job()?;
+        let gave_up = job.recorded.get(GAVE_UP_KEY).cloned().map(serde_json::from_value);
+        if let Some(Ok((outcome, text))) = gave_up {
+            return Err(JobError::Partly { outcome, text, output: Value::Null });
+        }
+        JobError::from_cancel_or_deadline(&job, self.run.clock().cluster_time_us())
+            .map_or(Ok(()), Err)
+    }
+
+    /// Cluster time in seconds.
+    pub fn now_s(&self) -> u64 {
+        self.run.clock().cluster_time_us() / 1_000_000
+    }
+
+    /// Records the current cluster time under `key`, or returns the time that is already recorded.
+    /// A new master therefore continues a wait instead of restarting it.
+    pub async fn memoize_cluster_time(&self, key: &str) -> Result<u64, JobError> {
+        self.memoize(key, async { Ok(self.now_s()) }).await
+    }
+
+    /// Sleeps between two polls. The interval grows with the time since `began_s`.
+    pub async fn backoff(&self, began_s: u64) -> Result<(), JobError> {
+        self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
+        self.ensure_not_stopped()
+    }
+
+    /// Like [`Run::memoize`], but records nothing if the raft term has changed since this handle
+    /// was created.
+    pub async fn memoize<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        decide: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let decide = Box::pin(decide);
+        self.run
+            .memoize_across_reruns(key, async {
+                let value = decide.await?;
+                self.current_job()?;
+                Ok(value)
+            })
+            .await
+    }
+
+    /// Probes the device once. Fails if the probe was cut short because the job must stop.
+    pub async fn probe_once(
+        &self,
+        question: DeviceProbeKind,
+        checks: &[DeviceCheck],
+    ) -> Result<DeviceCheckReport, JobError> {
+        let base = DevicePollRequest {
+            timeout_s: question.timeout_s(),
+            question,
+            ..DevicePollRequest::default()
+        };
+        let devices = std::slice::from_ref(self.device);
+        let checks = |_: &Device| checks.to_vec();
+        self.wait_briefly_until(|| !self.online_proxy_nodes().is_empty()).await;
+        let found = Box::pin(probe_requests::probe_devices(
+            self.run,
+            self.registry,
+            devices,
+            &base,
+            &checks,
+        ))
+        .await;
+        self.ensure_not_stopped()?;
+        Ok(found.into_values().next().unwrap_or_default())
+    }
+
+    /// Probes until some node manages to run the device's `state` check. A probe that no node could
+    /// run must not count as an unresponsive machine. Otherwise a healthy machine would get the
+    /// hardest escalation step.
+    pub async fn poll_until_state_check_runs(
+        &self,
+        checks: &[DeviceCheck],
+    ) -> Result<DeviceCheckReport, JobError> {
+        let began_s = self.now_s();
+        loop {
+            let report = self.probe_once(DeviceProbeKind::Checks, checks).await?;
+            let Some(Err(failure)) = report.cells.get(&DeviceCheck::State) else {
+                return Ok(report);
+            };
+            match self.now_s() >= began_s + self.device.entry.shutdown_timeout_s() {
+                true if self.current_job()?.has_logged_device_request() => {
+                    return Err(JobError::Indeterminate(format!(
+                        "nothing can be read: {}",
+                        failure.why
+                    )));
+                }
+                true => return Err(failed_check_to_job_error(failure)),
+                false => self.backoff(began_s).await?,
+            }
+        }
+    }
+
+    /// Probes the machine's current status.
+    pub async fn probe_status(&self) -> Result<MachineStatus, JobError> {
+        Ok(MachineStatus::from_report(
+            &self.probe_once(DeviceProbeKind::Checks, &machine_status::CHECKS).await?,
+        ))
+    }
+
+    /// Waits a few seconds for a condition that depends on which nodes are online.
+    pub async fn wait_briefly_until(&self, condition: impl Fn() -> bool) {
+        let began_s = self.now_s();
+        while !condition()
+            && self.now_s() < began_s + CONTACT_WAIT_S
+            && self.backoff(began_s).await.is_ok()
+        {}
+    }
+
+    fn online_proxy_nodes(&self) -> Vec<u32> {
+        probe_requests::online_nodes_reaching_device(
+            self.run,
+            &self.device.entry.gateway_node_selectors(),
+        )
+        .unwrap_or_default()
+    }
+
+    /// Chooses the cluster node that sends a request to the device. For a disruptive action this
+    /// excludes the node that runs on the device, which would cut itself off midway.
+    pub async fn choose_sender_node(&self) -> Result<u32, JobError> {
+        let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
+        let found = || self.online_proxy_nodes().into_iter().find(|node| Some(*node) != own);
+        self.wait_briefly_until(|| found().is_some()).await;
+        found().ok_or_else(|| JobError::failed("no other node of `via` is online"))
+    }
+
+    /// Sends a request to the device at most once. `choose` selects the sending node, and is
+    /// awaited only if the raft log has no entry for this request yet.
+    pub async fn send_at_most_once(
+        &self,
+        key: &str,
+        (step, policy): (DeviceActionRequest, DeviceCommandFlags),
+        choose: impl Future<Output = Result<u32, JobError>>,
+    ) -> Result<DeviceRequestResult, JobError> {
+        let job = self.current_job()?;
+        let unsent = format!("unsent-{key}");
+        if let Some(Value::String(message)) = job.recorded.get(&unsent) {
+            return Ok(DeviceRequestResult::without_record(
+                DeviceRequestDelivery::NotSent,
+                message.clone(),
+            ));
+        }
+        let node = match job.command_by_key(key) {
+            Some(known) => known.node,
+            None => Box::pin(choose).await?,
+        };
+        // Use the default policy for a job that was submitted at the previous feature level,
+        // because some nodes may still run the older version.
+        let policy = if self.current_job()?.own_device_action().is_some()
+            || job.excludes_queue_from_deadline()
+        {
+            policy
+        } else {
+            DeviceCommandFlags::default()
+        };
+        match self
+            .run
+            .run_command(CommandRequest {
+                node,
+                terms: policy,
+                ..self.build_command_request(key, step)
+            })
+            .await
+        {
+            Ok(record) => Ok(DeviceRequestResult::from_record(record)),
+            Err(JobError::Silent(why)) => Ok(DeviceRequestResult::without_record(
+                DeviceRequestDelivery::InDoubt,
+                format!("node {node} {why}"),
+            )),
+            Err(JobError::NotRun(why)) => {
+                let message =
+                    self.memoize(&unsent, async { Ok(format!("node {node} {why}")) }).await?;
+                Ok(DeviceRequestResult::without_record(DeviceRequestDelivery::NotSent, message))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> CommandRequest {
+        if let DeviceActionRequest::Program { words, .. } = &mut to {
+            let reason = self.current_job().ok().and_then(|job| job.record.reason.clone());
+            words.insert("reason".to_owned(), reason.unwrap_or_default());
+            words.insert("user".to_owned(), self.run.caller().to_owned());
+        }
+        let target = self.device.target.clone();
+        let logins = self.registry.select_credentials(to.required_credential_names(&target));
+        let timeout_s = to.time_limit_s();
+        let act = Some(Box::new(PreparedDeviceRequest { target, logins, to, grant: None }));
+        CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
+    }
+}

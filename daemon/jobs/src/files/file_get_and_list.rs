@@ -1,0 +1,64 @@
+//! `file_get` and `file_list`: what State knows about files.
+
+use super::shared_params::{self, path_param};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::bucket_files::{self, BucketFile};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, no_precheck};
+
+const PAGE_FILES: usize = 1000;
+
+pub(crate) static GET: Job = Job {
+    declaration: JobDeclaration {
+        name: "file_get",
+        summary: "Show a file's size, its SHA-256 and the job that put it",
+        description: "`tiebeam bucket get` and HTTP return the bytes.",
+        ..shared_params::READ_FILE
+    },
+    run: |run| Box::pin(async move { file_get(&run) }),
+};
+
+pub(crate) static LIST: Job = Job {
+    declaration: JobDeclaration {
+        name: "file_list",
+        summary: "List the files of a bucket",
+        description: "Returns up to 1,000 files, sorted by path. For the next ones, give the last \
+            path as `after`.",
+        params: &[
+            Param::mandatory("path", ParamType::Line, "a bucket, or BUCKET/PREFIX"),
+            Param::optional("after", ParamType::Line, "only files whose paths sort after this one"),
+            Param::optional(
+                "missing",
+                ParamType::Bool,
+                "only files whose bytes are on no node that answers (default: false)",
+            ),
+        ],
+        examples: &[r#"{"path": "models"}"#],
+        precheck: no_precheck,
+        ..shared_params::READ_FILE
+    },
+    run: |run| Box::pin(async move { Ok(file_list(&run)) }),
+};
+
+fn describe_file(path: &str, file: &BucketFile) -> Value {
+    json!({"path": path, "sha256": file.sha256, "bytes": file.bytes, "job": file.job})
+}
+
+fn file_get(run: &Run) -> Result<Value, JobError> {
+    let path = path_param(run.params());
+    let found = run.state().files.get(path).map(|file| describe_file(path, file));
+    found.ok_or_else(|| JobError::failed(format!("there is no file {path}; see file_list")))
+}
+
+fn file_list(run: &Run) -> Value {
+    let path = path_param(run.params());
+    // Without the slash, the prefix would also match buckets with a longer name.
+    let prefix = if path.contains('/') { path.to_owned() } else { format!("{path}/") };
+    let only_missing = run.bool_param("missing", false);
+    let state = run.state();
+    bucket_files::files_with_prefix(&state.files, &prefix, run.str_param("after"))
+        .filter(|(path, _)| !only_missing || run.world().files().is_file_unavailable(path))
+        .take(PAGE_FILES)
+        .map(|(path, file)| describe_file(path, file))
+        .collect()
+}

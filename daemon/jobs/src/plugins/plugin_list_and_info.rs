@@ -1,0 +1,92 @@
+//! `plugin_list` and `plugin_info`, and what the jobs that manage plug-ins share.
+
+use crate::{Job, JobError, Run};
+use futures_util::future::join_all;
+use serde_json::{Map, Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::plugins::{self, PluginEntry};
+use tiebeam_core::{State, feature_level};
+use tiebeam_proto::RpcError;
+
+const NAME: Param = Param::mandatory("plugin_name", ParamType::Line, "the plug-in's name");
+
+pub(super) const READ: JobDeclaration = JobDeclaration {
+    group: "plugins",
+    since_level: feature_level::PLUGINS,
+    ..JobDeclaration::READ
+};
+
+pub(super) const READ_ONE: JobDeclaration = JobDeclaration {
+    params: &[NAME],
+    examples: &[r#"{"plugin_name": "disk"}"#],
+    state_check: |state, _, params| installed_plugin(state, params).map(drop),
+    ..READ
+};
+
+pub(crate) static LIST: Job = Job {
+    declaration: JobDeclaration {
+        name: "plugin_list",
+        summary: "List the installed plug-ins",
+        description: "Returns their names. `job_list` has their jobs.",
+        ..READ
+    },
+    run: |run| Box::pin(async move { Ok(json!(plugins::plugin_names(&run.state().config))) }),
+};
+
+pub(crate) static INFO: Job = Job {
+    declaration: JobDeclaration {
+        name: "plugin_info",
+        summary: "Show a plug-in's declaration, and which nodes can run it",
+        description: "`nodes` has for each node `can_run`, with the system `user` or the reason \
+            `why` not.",
+        ..READ_ONE
+    },
+    run: |run| Box::pin(plugin_info(run)),
+};
+
+pub(super) fn name_param(params: &Params) -> &str {
+    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+}
+
+pub(super) fn installed_plugin(state: &State, params: &Params) -> Result<PluginEntry, RpcError> {
+    let name = name_param(params);
+    plugins::plugin_entry(&state.config, name).ok_or_else(|| {
+        let known = plugins::plugin_names(&state.config);
+        RpcError::no_such(NAME.name, "plug-in", name, known.iter().map(String::as_str))
+    })
+}
+
+/// The schedules that run one of these jobs, as `SCHEDULE (JOB)`.
+pub(super) fn schedules_using_jobs(run: &Run, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
+    let section = tiebeam_core::config_path::path(&[tiebeam_core::schedules::SECTION]);
+    let schedules = run.get_config(&section).unwrap_or_default();
+    let describe = |(name, schedule): (&String, &Value)| {
+        let job = schedule["job"].as_str().filter(|job| is_meant(job))?;
+        Some(format!("{name} ({job})"))
+    };
+    schedules.as_object().into_iter().flatten().filter_map(describe).collect()
+}
+
+/// For each node, the system user that would run the plug-in, or the reason why none would.
+pub(super) async fn system_users_by_node(
+    run: &Run,
+    plugin: &str,
+) -> Vec<(u32, Result<String, String>)> {
+    let nodes = Vec::from_iter(run.state().members.keys().copied());
+    let ask = |node: &u32| run.world().files().query_plugin_system_user(*node, plugin.to_owned());
+    let answers = join_all(nodes.iter().map(ask)).await;
+    nodes.into_iter().zip(answers).collect()
+}
+
+async fn plugin_info(run: Run) -> Result<Value, JobError> {
+    let name = name_param(run.params());
+    let mut info = json!(installed_plugin(&run.state(), run.params())?);
+    let describe = |(node, user): (u32, Result<String, String>)| match user {
+        Ok(user) => (node.to_string(), json!({"can_run": true, "user": user})),
+        Err(why) => (node.to_string(), json!({"can_run": false, "why": why})),
+    };
+    info["name"] = json!(name);
+    info["nodes"] =
+        Map::from_iter(system_users_by_node(&run, name).await.into_iter().map(describe)).into();
+    Ok(info)
+}

@@ -1,0 +1,89 @@
+//! The agent's standard input and output. Each has a thread, so a hung daemon blocks nothing.
+
+use std::io::{BufRead, Write};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::{PostgresAgentInput, PostgresInstanceStatus};
+
+/// An unchanged status is sent again after this time.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
+
+pub(crate) struct AgentDaemonPipes {
+    /// The newest input.
+    pub input: PostgresAgentInput,
+    pub received: Instant,
+    pub is_daemon_gone: bool,
+    inputs: Receiver<(PostgresAgentInput, Instant)>,
+    statuses: SyncSender<PostgresInstanceStatus>,
+    last_status: Option<(PostgresInstanceStatus, Instant)>,
+}
+
+impl AgentDaemonPipes {
+    /// Waits for the first input.
+    pub(crate) fn open() -> Result<AgentDaemonPipes, String> {
+        let (sender, inputs) = sync_channel(64);
+        std::thread::spawn(move || {
+            for line in std::io::stdin().lock().lines().map_while(Result::ok) {
+                let Ok(input) = serde_json::from_str(&line) else { return };
+                let _ = sender.send((input, Instant::now()));
+            }
+        });
+        let (statuses, receiver) = sync_channel::<PostgresInstanceStatus>(4);
+        std::thread::spawn(move || {
+            for status in receiver {
+                // The write fails once the daemon is gone, and the agent goes on without it.
+                let line = serde_json::to_string(&status).unwrap_or_default();
+                let _ = writeln!(std::io::stdout(), "{line}");
+            }
+        });
+        let (input, received) = inputs.recv().map_err(|_| "the daemon sent no instance")?;
+        let last_status = None;
+        Ok(AgentDaemonPipes {
+            input,
+            received,
+            is_daemon_gone: false,
+            inputs,
+            statuses,
+            last_status,
+        })
+    }
+
+    /// Waits up to `timeout` for an input, and takes all that have arrived. Returns whether the
+    /// input changed.
+    pub(crate) fn receive(&mut self, timeout: Duration) -> bool {
+        let first = match self.inputs.recv_timeout(timeout) {
+            Ok(first) => first,
+            Err(RecvTimeoutError::Timeout) => return false,
+            Err(RecvTimeoutError::Disconnected) => {
+                self.is_daemon_gone = true;
+                std::thread::sleep(timeout);
+                return false;
+            }
+        };
+        let (input, received) = self.inputs.try_iter().last().unwrap_or(first);
+        let has_changed = input != self.input;
+        self.input = input;
+        self.received = received;
+        has_changed
+    }
+
+    /// Sends the status if it has changed, or if a heartbeat is due.
+    pub(crate) fn send(&mut self, status: PostgresInstanceStatus) {
+        let is_known = |(last, sent): &(PostgresInstanceStatus, Instant)| {
+            *last == status && sent.elapsed() < HEARTBEAT_INTERVAL
+        };
+        if !self.last_status.as_ref().is_some_and(is_known) {
+            // If the daemon does not read, the next heartbeat repeats the status.
+            let _ = self.statuses.try_send(status.clone());
+            self.last_status = Some((status, Instant::now()));
+        }
+    }
+
+    /// Pauses briefly during a long action, and keeps both pipes going.
+    pub(crate) fn wait_with_heartbeat(&mut self) {
+        self.receive(Duration::from_millis(10));
+        if let Some((status, _)) = self.last_status.clone() {
+            self.send(status);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A standby's programs that connect to the primary: the readiness check, rewind and rebuild.
+
+use crate::agent_stdio::AgentDaemonPipes;
+use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
+use crate::programs::PostgresPrograms;
+use crate::psql_session::SESSION_OPTIONS;
+use crate::{format_path_error, server_config, server_log};
+use nix::sys::signal::Signal;
+use std::fs::{self, File};
+use std::io::{Read, Seek};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const FULL_DISK_FREE_BYTES: u64 = 64 << 20;
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
+
+fn prepare_primary_conninfo(
+    directory: &PostgresInstanceDirectory,
+    input: &PostgresAgentInput,
+) -> Result<String, String> {
+    server_config::write_password_file(directory, input)?;
+    let primary = input.spec.failover.primary;
+    let connection =
+        primary.and_then(|node| server_config::remote_node_conninfo(directory, input, node));
+    connection.ok_or_else(|| "the primary's node is not in the cluster".to_owned())
+}
+
+/// Asks the primary in the background whether a standby can copy from it.
+#[derive(Default)]
+pub(crate) struct PrimaryReadinessCheck {
+    /// The running `psql`, and the epoch that it asks about.
+    running: Option<(Child, u32)>,
+    started: Option<Instant>,
+}
+
+impl PrimaryReadinessCheck {
+    pub(crate) fn start_if_idle(
+        &mut self,
+        directory: &PostgresInstanceDirectory,
+        programs: &PostgresPrograms,
+        input: &PostgresAgentInput,
+    ) {
+        if self.running.is_some() || self.started.is_some_and(|at| at.elapsed() < CHECK_PAUSE) {
+            return;
+        }
+        self.started = Some(Instant::now());
+        let Ok(connection) = prepare_primary_conninfo(directory, input) else { return };
+        let epoch = input.spec.failover.epoch;
+        // `pg_rewind` reads the source's timeline from its last checkpoint.
+        let query = format!(
+            "SELECT pg_current_wal_flush_lsn() - '0/0' FROM pg_control_checkpoint() \
+             WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()"
+        );
+        let mut command = programs.psql(&format!("{connection} replication=database"));
+        command.env("PGOPTIONS", SESSION_OPTIONS).args(["--command", &query]);
+        self.running = command.stdout(Stdio::piped()).spawn().ok().map(|child| (child, epoch));
+    }
+
+    /// The epoch and the primary's flush position, once a check has found the primary ready.
+    pub(crate) fn take_result(&mut self) -> Option<(u32, u64)> {
+        let (child, _) = self.running.as_mut()?;
+        if self.started.is_some_and(|at| at.elapsed() > CHECK_TIMEOUT) {
+            let _ = child.kill();
+        }
+        child.try_wait().ok()??;
+        let (child, epoch) = self.running.take()?;
+        let mut printed = String::new();
+        child.stdout?.read_to_string(&mut printed).ok()?;
+        Some((epoch, printed.trim().parse().ok()?))
+    }
+}
+
+pub(crate) struct StandbyResyncFailure {
+    pub message: String,
+    /// The program's error output. Empty if it did not run.
+    printed: String,
+    pub is_own_disk_full: bool,
+}
+
+impl From<String> for StandbyResyncFailure {
+    fn from(message: String) -> StandbyResyncFailure {
+        StandbyResyncFailure { message, printed: String::new(), is_own_disk_full: false }
+    }
+}
+
+impl StandbyResyncFailure {
+    /// Whether `pg_rewind` ended before its first write. `--progress` announces that write.
+    pub(crate) fn left_data_intact(&self) -> bool {
+        !self.printed.contains("need to copy")
+    }
+}
+
+/// Copies data from the primary of one epoch into a stopped instance.
+pub(crate) struct StandbyResync<'a> {
+    pub directory: &'a PostgresInstanceDirectory,
+    pub programs: &'a PostgresPrograms,
+    pub input: &'a PostgresAgentInput,
+}
+
+impl StandbyResync<'_> {
+    pub(crate) fn rewind(&self, pipes: &mut AgentDaemonPipes) -> Result<(), StandbyResyncFailure> {
+        let mut command = self.programs.command("pg_rewind");
+        command.arg("--target-pgdata").arg(&self.directory.data);
+        command.args(["--no-ensure-shutdown", "--progress"]);
+        command.args(["--source-server", &prepare_primary_conninfo(self.directory, self.input)?]);
+        // An interrupted rewind costs a rebuild, so it runs on during an election.
+        self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
+    }
+
+    /// Copies the primary into a new directory beside the data directory, and returns its path.
+    pub(crate) fn base_backup(
+        &self,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<PathBuf, StandbyResyncFailure> {
+        let copy = self.directory.root.join("data.new");
+        remove_tree(&copy)?;
+        let mut command = self.programs.command("pg_basebackup");
+        command.arg("--pgdata").arg(&copy).arg("--no-clean");
+        command.args([
+            "--checkpoint=fast",
+            "--wal-method=stream",
+            "--no-manifest",
+            "--no-password",
+        ]);
+        command.args(["--dbname", &prepare_primary_conninfo(self.directory, self.input)?]);
+        let checked = self.run(command, "pg_basebackup", pipes, |_| true).and_then(|()| {
+            let label = fs::read_to_string(copy.join("backup_label")).unwrap_or_default();
+            let expected = format!("START TIMELINE: {}", self.input.spec.failover.epoch);
+            match label.lines().any(|line| line == expected) {
+                true => Ok(()),
+                false => Err("the primary changed during the copy".to_owned().into()),
+            }
+        });
+        if checked.is_err() {
+            remove_tree(&copy)?;
+        }
+        checked.map(|()| copy)
+    }
+
+    /// Runs a program until it ends, the database is stopped, or a new epoch `interrupts` it.
+    fn run(
+        &self,
+        mut command: Command,
+        name: &str,
+        pipes: &mut AgentDaemonPipes,
+        interrupts: impl Fn(&PostgresAgentInput) -> bool,
+    ) -> Result<(), StandbyResyncFailure> {
+        // The output goes to memory, because the reason for a failure may be a full disk.
+        let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
+        let mut output = File::from(output.map_err(format_path_error("run", name.as_ref()))?);
+        let spawned = self.directory.lock.try_clone().and_then(|lock| {
+            command.env("PGOPTIONS", SESSION_OPTIONS);
+            command.stdin(lock).stderr(output.try_clone()?).spawn()
+        });
+        let mut child = spawned.map_err(format_path_error("run", name.as_ref()))?;
+        let status = loop {
+            if let Ok(Some(status)) = child.try_wait() {
+                break status;
+            }
+            let now = &pipes.input;
+            let is_new_epoch = now.spec.failover.epoch != self.input.spec.failover.epoch;
+            if !now.spec.running || is_new_epoch && interrupts(now) {
+                kill_with_children(&mut child);
+            }
+            pipes.wait_with_heartbeat();
+        };
+        let mut bytes = Vec::new();
+        let _ = output.rewind().and_then(|()| output.read_to_end(&mut bytes));
+        let printed = String::from_utf8_lossy(&bytes).into_owned();
+        let notable = printed.lines().filter(|line| !line.ends_with("copied"));
+        notable.for_each(|line| server_log::append_agent_log(&self.directory.logs, line));
+        if status.success() {
+            return Ok(());
+        }
+        let error = server_log::last_error_line(&printed).unwrap_or_else(|| status.to_string());
+        // The message alone may be about the primary's disk.
+        let own_disk = crate::disk_monitor::free_and_total_bytes(&self.directory.root);
+        let is_own_disk_full = printed.contains("No space left on device")
+            && own_disk.is_some_and(|[free, _]| free < FULL_DISK_FREE_BYTES);
+        Err(StandbyResyncFailure { message: format!("{name}: {error}"), printed, is_own_disk_full })
+    }
+}
+
+/// `pg_basebackup` has a child that streams WAL, and that would survive it.
+fn kill_with_children(child: &mut Child) {
+    let pid = child.id();
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    for pid in children.unwrap_or_default().split_whitespace().filter_map(|pid| pid.parse().ok()) {
+        crate::server_process::send_signal(pid, Signal::SIGKILL);
+    }
+    let _ = child.kill();
+}

@@ -1,0 +1,260 @@
+//! Performs one request of a job on a volume: an inspection, or a change of its directories.
+
+use crate::backup::{self, LocalPostgresPrimary, PROGRESS_FILE};
+use crate::backup_listing::{add_wal_coverage, list_backups};
+use crate::instance_directory::{PostgresInstanceDirectory, SOCKETS, disk_path, remove_tree};
+use crate::major_upgrade::PostgresMajorUpgrade;
+use crate::parameter_checks::{
+    find_invalid_parameters, physical_memory_bytes, predict_start_error,
+};
+use crate::pgbackrest::PgBackRest;
+use crate::programs::{PostgresPrograms, installed_versions, run_checked_for_stdout};
+use crate::psql_session::{local_psql_command, sql_literal};
+use crate::server_process::PostmasterProcess;
+use crate::{
+    PostgresHelperInput, create_instance, disk_monitor, format_path_error, restore, system_user,
+};
+use nix::unistd::{AccessFlags, User, access};
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use tiebeam_databases::backup_requests::BackupStoreOperation;
+use tiebeam_databases::database_config::OWNER_ROLE;
+use tiebeam_databases::volume_node_requests::{
+    AdminPasswordChange, DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
+};
+use tiebeamd_store::durable_file;
+
+/// The longest path of a unix socket on Linux.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+pub(crate) fn run_request() -> Result<(), String> {
+    let mut text = String::new();
+    std::io::stdin().read_to_string(&mut text).map_err(|error| error.to_string())?;
+    let input: PostgresHelperInput =
+        serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
+    let VolumeNodeRequest { disk, operation, .. } = &input.request;
+    let settings = &input.settings;
+    let user = system_user::database_user(settings).map_err(|error| {
+        if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
+    })?;
+    // The disk's directory may belong to root, so these two keep the daemon's rights.
+    if !matches!(operation, VolumeOperation::CreateVolume | VolumeOperation::RemoveVolume) {
+        system_user::become_user(&user)?;
+    }
+    let needs_disk = !matches!(operation, VolumeOperation::Store { .. });
+    let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
+    perform_volume_operation(&input, &disk, &user)
+}
+
+fn perform_volume_operation(
+    input: &PostgresHelperInput,
+    disk: &Path,
+    user: &User,
+) -> Result<(), String> {
+    let VolumeNodeRequest { volume, operation, .. } = &input.request;
+    let settings = &input.settings;
+    match operation {
+        VolumeOperation::CreateVolume => create_volume(disk, volume, user),
+        VolumeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(format_path_error("remove", &disk.join(volume))),
+        },
+        VolumeOperation::Inspect { ports } => {
+            check_disk_path(disk, user)?;
+            check_owned_or_unused(&disk.join(volume), user)?;
+            print_json(&inspect_node(input, disk, ports))
+        }
+        VolumeOperation::CheckParameters { version, parameters } => print_json(
+            &find_invalid_parameters(&PostgresPrograms::find(settings, *version)?, parameters),
+        ),
+        VolumeOperation::CheckStart { directory, version, parameters } => {
+            let programs = PostgresPrograms::find(settings, *version)?;
+            print_json(&predict_start_error(
+                &programs,
+                &disk.join(volume).join(directory),
+                parameters,
+            )?)
+        }
+        VolumeOperation::SetAdminPassword(change) => {
+            set_admin_password(&PostgresPrograms::find(settings, change.version)?, disk, change)
+        }
+        VolumeOperation::CreateInstance(options) => {
+            let programs = PostgresPrograms::find(settings, options.version)?;
+            let directory =
+                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.directory)?;
+            create_instance::create_initial_data_directory(&directory, &programs, options)
+        }
+        VolumeOperation::StopInstance { directory } => {
+            stop_instance(&PostgresInstanceDirectory::lock(disk, volume, directory)?)
+        }
+        VolumeOperation::RemoveInstance { directory } => {
+            let directory = PostgresInstanceDirectory::lock(disk, volume, directory)?;
+            stop_instance(&directory)?;
+            remove_tree(&directory.root)?;
+            println!("removed {}", directory.root.display());
+            Ok(())
+        }
+        VolumeOperation::BackupProgress { directory } => {
+            let text = fs::read_to_string(disk.join(volume).join(directory).join(PROGRESS_FILE));
+            print_json(&text.ok().and_then(|text| text.parse::<u8>().ok()).unwrap_or(0))
+        }
+        VolumeOperation::ArchiveCommit(instance) => {
+            LocalPostgresPrimary::find(settings, (disk, volume), instance)?.archive_current_wal()
+        }
+        VolumeOperation::CheckUpgrade(options) => {
+            print_json(&PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.check()?)
+        }
+        VolumeOperation::Upgrade(options) => {
+            let directory =
+                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.seed.directory)?;
+            PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
+        }
+        VolumeOperation::Store { operation, .. } => run_backup_store_request(input, operation),
+    }
+}
+
+/// Performs a request on a remote volume. Only those on an instance need a disk.
+fn run_backup_store_request(
+    input: &PostgresHelperInput,
+    operation: &BackupStoreOperation,
+) -> Result<(), String> {
+    let PostgresHelperInput { settings, request, .. } = input;
+    let store = input.store.as_ref().ok_or("the remote volume was removed")?;
+    let pgbackrest = &PgBackRest::new(settings, store)?;
+    let disk = || disk_path(settings, &request.disk);
+    let primary =
+        |instance| LocalPostgresPrimary::find(settings, (&disk()?, &request.volume), instance);
+    match operation {
+        BackupStoreOperation::List { with_wal_of } => {
+            print_json(&list_backups(pgbackrest).and_then(|mut listing| {
+                if let Some(database) = with_wal_of {
+                    add_wal_coverage(pgbackrest, &mut listing, database)?;
+                }
+                Ok(listing)
+            }))
+        }
+        BackupStoreOperation::CreateArchive { instance, archive } => {
+            primary(instance)?.create_stanza(pgbackrest, archive)
+        }
+        BackupStoreOperation::Backup(options) => {
+            print_json(&primary(&options.instance)?.back_up(pgbackrest, options)?)
+        }
+        BackupStoreOperation::Remove { archive, labels } => {
+            backup::remove_backups(pgbackrest, &list_backups(pgbackrest)?, archive, labels)
+        }
+        BackupStoreOperation::SetExpiry { archive, label, expires_s } => {
+            let time = expires_s.map_or_else(|| "never".to_owned(), |time| time.to_string());
+            backup::set_backup_annotation(
+                pgbackrest,
+                (archive, label),
+                &format!("expires_s={time}"),
+            )
+        }
+        BackupStoreOperation::Restore(options) => {
+            let seed = &options.seed;
+            let programs = PostgresPrograms::find(settings, seed.version)?;
+            let directory = PostgresInstanceDirectory::lock_for_staging(
+                &disk()?,
+                &request.volume,
+                &seed.directory,
+            )?;
+            print_json(&restore::restore_to_staging(&directory, &programs, pgbackrest, options)?)
+        }
+    }
+}
+
+fn print_json(value: &impl serde::Serialize) -> Result<(), String> {
+    println!("{}", serde_json::to_string(value).map_err(|error| error.to_string())?);
+    Ok(())
+}
+
+fn stop_instance(directory: &PostgresInstanceDirectory) -> Result<(), String> {
+    let mut pause = || std::thread::sleep(std::time::Duration::from_millis(10));
+    PostmasterProcess::adopt(&directory.data).stop(true, &mut pause)
+}
+
+fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
+    for path in [disk.join(SOCKETS), disk.join(volume)] {
+        check_owned_or_unused(&path, user)?;
+        match fs::create_dir(&path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(format_path_error("create", &path)(error));
+            }
+            // A link is not followed, because the database's user may have put it there.
+            _ => std::os::unix::fs::lchown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
+                .map_err(format_path_error("change the owner of", &path))?,
+        }
+    }
+    durable_file::sync_folder(disk).map_err(format_path_error("sync", disk))
+}
+
+/// Refuses a directory that another service uses, because the database's user would get it.
+fn check_owned_or_unused(path: &Path, user: &User) -> Result<(), String> {
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
+    let is_unused = || {
+        let is_lost_and_found = |entry: fs::DirEntry| entry.file_name() == "lost+found";
+        let is_empty = fs::read_dir(path).is_ok_and(|all| all.flatten().all(is_lost_and_found));
+        found.uid() == 0 && found.is_dir() && is_empty
+    };
+    if found.uid() == user.uid.as_raw() || is_unused() {
+        return Ok(());
+    }
+    let path = path.display();
+    Err(format!("{path} exists, and does not belong to {}: take another name or disk", user.name))
+}
+
+fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {
+    let socket = disk.join(SOCKETS).join(".s.PGSQL.65535");
+    if socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+        let socket = socket.display();
+        return Err(format!("{socket} is too long for a socket: give the disk a shorter path"));
+    }
+    for directory in Vec::from_iter(disk.ancestors()).into_iter().rev() {
+        let path = directory.display();
+        match access(directory, AccessFlags::X_OK) {
+            Ok(()) => {}
+            Err(nix::Error::ENOENT) => return Err(format!("{path} does not exist: create it")),
+            Err(_) => {
+                return Err(format!("the user {} cannot enter {path}: run chmod o+x", user.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn inspect_node(input: &PostgresHelperInput, disk: &Path, ports: &[u16]) -> DatabaseNodeInspection {
+    let directory = disk.join(&input.request.volume);
+    let entries = fs::read_dir(&directory).ok().map(|entries| {
+        entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    });
+    let measured = if entries.is_some() { directory.as_path() } else { disk };
+    let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
+    DatabaseNodeInspection {
+        versions: installed_versions(&input.settings).into_keys().collect(),
+        free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
+        memory_bytes: physical_memory_bytes(),
+        free_ports: ports.iter().copied().filter(is_free).collect(),
+        directory,
+        entries,
+    }
+}
+
+fn set_admin_password(
+    programs: &PostgresPrograms,
+    disk: &Path,
+    change: &AdminPasswordChange,
+) -> Result<(), String> {
+    // The commit waits for a standby, so that a failover cannot bring the old password back.
+    let statements = format!(
+        "SET synchronous_commit = on;\nALTER ROLE {OWNER_ROLE} PASSWORD {};\n",
+        sql_literal(&change.password)
+    );
+    run_checked_for_stdout(
+        &mut local_psql_command(programs, &disk.join(SOCKETS), change.port),
+        &statements,
+    )
+    .map(drop)
+}

@@ -1,0 +1,72 @@
+//! Deletes the stored files and unpacked plug-ins that State no longer names.
+
+use super::with_file_store;
+use crate::background::output_replication::replicate::is_job_archived;
+use crate::engine::Engine;
+use crate::local::plugin_folder::PluginFolder;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tiebeam_core::file_digest::FileDigest;
+use tiebeam_core::plugins::plugin_archives;
+use tiebeam_core::{ConfigTree, State};
+use tiebeam_devices::firmware::image::images_from_config;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// The time for which an unreferenced file stays. It exceeds the duration of any import or upload.
+const GRACE: Duration = Duration::from_secs(2 * 3600);
+/// The grace on a nearly full disk. Such a node takes no new files, so only an upload that was
+/// about to end can still need one.
+const GRACE_ON_FULL_DISK: Duration = Duration::from_secs(600);
+
+/// The current configuration, and those that running jobs began with.
+fn current_and_job_configs(state: &State) -> impl Iterator<Item = &ConfigTree> {
+    std::iter::once(&state.config).chain(state.bases.values().map(|(_, base)| base))
+}
+
+/// The digests that State names, sorted.
+fn referenced_digests(state: &State) -> Vec<FileDigest> {
+    let archives =
+        current_and_job_configs(state).flat_map(plugin_archives).map(|archive| archive.sha256);
+    let images = current_and_job_configs(state).flat_map(images_from_config);
+    let images = images.filter_map(|(_, image)| FileDigest::parse(&image.file.sha256));
+    let mut digests =
+        Vec::from_iter(state.files.values().map(|file| file.sha256).chain(images).chain(archives));
+    digests.sort_unstable();
+    digests
+}
+
+/// A version stays while a job of it may still run, even if nobody knows how that job is doing.
+fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
+    let folder =
+        engine.settings.load().files.folder.as_deref().and_then(PluginFolder::open_existing);
+    let Some(folder) = folder else { return Ok(()) };
+    let is_version_used = |name: &str| {
+        let state = engine.applied.state();
+        let mut archives = current_and_job_configs(&state).flat_map(plugin_archives);
+        archives.any(|archive| archive.sha256.to_string() == name) || folder.has_job_dirs()
+    };
+    folder.remove_unused(is_version_used, |job| is_job_archived(&engine.applied.state(), job))
+}
+
+pub async fn run_file_garbage_collection(engine: Arc<Engine>) {
+    while engine.sleep_unless_stopped(SWEEP_INTERVAL).await {
+        // A node without a master may not know yet that one of its files has been listed.
+        if !engine.cluster.is_caught_up() || engine.cluster.online_leader().is_none() {
+            continue;
+        }
+        let state = engine.applied.state();
+        let grace = if engine.space.has_enough_space() { GRACE } else { GRACE_ON_FULL_DISK };
+        let sweeper = engine.clone();
+        let swept = with_file_store(&engine, move |store| {
+            let referenced = referenced_digests(&state);
+            let is_referenced = |name: &str| {
+                FileDigest::parse(name).is_some_and(|one| referenced.binary_search(&one).is_ok())
+            };
+            store.remove_unreferenced_files(is_referenced, grace, SystemTime::now())?;
+            remove_unused_plugins(&sweeper)
+        });
+        if let Err(error) = swept.await {
+            tracing::warn!(%error, "cannot clean up the stored files");
+        }
+    }
+}

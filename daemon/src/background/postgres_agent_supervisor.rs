@@ -1,0 +1,152 @@
+//! Runs one agent process for each database instance of this node, and sends it its spec.
+//!
+//! An agent is never killed here. When its input closes, it ends with its PostgreSQL, so a database
+//! outlives the daemon, and an instance that State does not know is left alone.
+
+use crate::engine::{Engine, postgres_process};
+use crate::state::task_supervisor::stop_on_panic;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::database_failover::SECTION;
+use tiebeam_databases::agent_protocol::{PostgresAgentInput, PostgresInstanceSpec};
+use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDatabase};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::watch;
+
+/// The interval at which specs are sent even without a change.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// Keeps the agents in line with State until the node stops.
+pub async fn run_database_agents(engine: Arc<Engine>) {
+    let mut agents: BTreeMap<String, watch::Sender<PostgresAgentInput>> = BTreeMap::new();
+    while !engine.stop.is_cancelled() {
+        let state = engine.applied.state();
+        // A node that still replays its log could give an agent an older spec than it has followed.
+        let may_act = engine.cluster.is_caught_up() && !state.databases.is_empty();
+        let inputs = if may_act { build_agent_inputs(&engine, &state) } else { BTreeMap::new() };
+        agents.retain(|id, _| inputs.contains_key(id));
+        for (id, input) in inputs {
+            if let Some(agent) = agents.get(&id) {
+                agent.send_replace(input);
+                continue;
+            }
+            let (sender, receiver) = watch::channel(input);
+            let task = keep_agent_running(engine.clone(), id.clone(), receiver);
+            tokio::spawn(stop_on_panic("database-agent", task));
+            agents.insert(id, sender);
+        }
+        tokio::select! {
+            _ = engine.sleep_unless_stopped(HEARTBEAT_INTERVAL) => {}
+            () = wait_for_database_change(&engine, &state), if may_act => {}
+        }
+    }
+}
+
+/// Waits until the databases' configuration or failover state differs from that in `known`.
+pub async fn wait_for_database_change(engine: &Engine, known: &State) {
+    let revision = |state: &State| state.config.get_by_segments(&[SECTION]).map(|n| n.revision());
+    let mut applied = engine.applied.watch_applied_index();
+    let has_changed = |_: &u64| {
+        let state = engine.applied.state();
+        !state.databases.ptr_eq(&known.databases) || revision(&state) != revision(known)
+    };
+    // The sender lives as long as the engine.
+    let _ = applied.wait_for(has_changed).await;
+}
+
+/// The input for each of this node's agents, by the database's id.
+fn build_agent_inputs(engine: &Engine, state: &State) -> BTreeMap<String, PostgresAgentInput> {
+    let input = |database: ResolvedDatabase| {
+        Some((database.config.id.clone(), build_agent_input(engine, state, &database)?))
+    };
+    database_config::databases(state).into_values().filter_map(input).collect()
+}
+
+fn build_agent_input(
+    engine: &Engine,
+    state: &State,
+    database: &ResolvedDatabase,
+) -> Option<PostgresAgentInput> {
+    let node = engine.identity.node_id;
+    let raft_id = state.members.get(&node)?.raft_id;
+    let has_master = engine.cluster.online_leader().is_some();
+    let spec = PostgresInstanceSpec::for_node(database, node, raft_id, has_master)?;
+    // A held database may have lost its passwords in a restore, and its agents need none.
+    let passwords = postgres_process::decrypt_database_passwords(engine, state, &database.name);
+    let passwords =
+        passwords.or(database.is_held_after_recovery().then(DatabasePasswords::default))?;
+    let settings = engine.settings.load();
+    let listen = settings.listen.ip();
+    let host = |node| Some((node, database_config::node_host(state, node)?));
+    Some(PostgresAgentInput {
+        spec,
+        settings: settings.databases.clone(),
+        disk: database.volume.disk.clone(),
+        volume: database.config.volume.clone(),
+        directory: database.directory_name(),
+        version: database.config.version,
+        listen: if listen.is_unspecified() { "*".to_owned() } else { listen.to_string() },
+        port: database.config.port,
+        hosts: database.instance_nodes().into_iter().filter_map(host).collect(),
+        parameters: database.tuning_parameters(),
+        superuser_password: passwords.superuser,
+        archive: database.active_archive().and_then(|archive| {
+            let store = postgres_process::backup_store_with_keys(engine, state, &archive.volume)?;
+            Some((archive.name.clone(), store))
+        }),
+    })
+}
+
+async fn keep_agent_running(
+    engine: Arc<Engine>,
+    id: String,
+    mut inputs: watch::Receiver<PostgresAgentInput>,
+) {
+    while let Err(error) = run_agent_process(&engine, &id, &mut inputs).await {
+        tracing::warn!(database = id, %error, "a database's agent has ended, and is started again");
+        // Its last status stays, and turns into a failure if no new agent answers.
+        if !engine.sleep_unless_stopped(RESTART_DELAY).await || inputs.has_changed().is_err() {
+            break;
+        }
+    }
+    engine.database_statuses.set_local_status(&id, None);
+}
+
+/// Starts an agent, and relays its lines until the instance is not wanted any more.
+async fn run_agent_process(
+    engine: &Engine,
+    id: &str,
+    inputs: &mut watch::Receiver<PostgresAgentInput>,
+) -> io::Result<()> {
+    let program = engine.host.daemon_binary_path();
+    let mut child =
+        postgres_process::postgres_command(program, tiebeamd_postgres::AGENT).spawn()?;
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let (mut stdin, stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let write = async {
+        loop {
+            let mut line =
+                zeroize::Zeroizing::new(serde_json::to_vec(&*inputs.borrow_and_update())?);
+            line.push(b'\n');
+            stdin.write_all(&line).await?;
+            if inputs.changed().await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    let read = async {
+        let mut lines = BufReader::new(stdout).lines();
+        while let Some(line) = lines.next_line().await? {
+            engine.database_statuses.set_local_status(id, Some(serde_json::from_str(&line)?));
+        }
+        Err(io::Error::other(format!("it ended with {}", child.wait().await?)))
+    };
+    tokio::select! {
+        ended = write => ended,
+        ended = read => ended,
+    }
+}

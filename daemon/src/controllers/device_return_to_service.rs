@@ -1,0 +1,36 @@
+//! Returns a device to service after the job that has a hold (reservation) on the device has ended,
+//! whatever the job's outcome.
+
+use super::controller_job_runner::ControllerJobRequest;
+use serde_json::json;
+use tiebeam_core::State;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DeviceReservedByJob {
+    device: String,
+    job: String,
+}
+
+/// The devices on which a job has a hold (reservation).
+pub(super) fn held_devices(state: &State) -> impl Iterator<Item = DeviceReservedByJob> {
+    let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
+    devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
+        let job = entry.as_map()?.get("held")?.string_field("job")?;
+        Some(DeviceReservedByJob { device: device.to_string(), job: job.to_owned() })
+    })
+}
+
+impl DeviceReservedByJob {
+    pub fn is_due_for_return(&self, state: &State) -> bool {
+        state.live_job(&self.job).is_none_or(|job| job.has_ended())
+    }
+
+    pub fn to_return_job(&self) -> ControllerJobRequest {
+        ControllerJobRequest {
+            name: "device_return",
+            params: json!({"device": self.device, "after": self.job}),
+            reason: format!("after job {}", self.job),
+            problem: Some(("held", self.device.clone())),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Gives jobs access to the bytes of the buckets' files and plug-ins.
+
+use super::job_environment::JobWorld;
+use crate::background::file_replication::fetch::{self, FILE_ROUTE};
+use crate::background::file_replication::{upload_replication, with_file_store};
+use crate::cluster::peer_rpc;
+use crate::engine::Engine;
+use crate::engine::bucket_sync_queue::FileSyncFailure;
+use crate::local::plugin_archive;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tiebeam_core::bucket_files::FileDigestAndSize;
+use tiebeam_core::file_digest::FileDigest;
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::BucketFileAccess;
+use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
+
+const ASK_WAIT: Duration = Duration::from_secs(2);
+const FILE_CHECK_WAIT: Duration = Duration::from_secs(10);
+
+/// A node's JSON answer, or `None` if it gives none.
+async fn get_json_from_node<T: DeserializeOwned>(
+    engine: &Engine,
+    node: u32,
+    path: String,
+    wait: Duration,
+) -> Option<T> {
+    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
+    let member = member.filter(|member| engine.cluster.is_online(*member))?;
+    let answer = engine.cluster.request_peer(member, peer_rpc::build_get_request(path), wait).await;
+    serde_json::from_slice(&answer.ok()?).ok()
+}
+
+impl BucketFileAccess for JobWorld {
+    fn store_on_majority(
+        &self,
+        bytes: Vec<u8>,
+    ) -> BoxFuture<'static, Result<FileDigestAndSize, JobError>> {
+        let content =
+            FileDigestAndSize { sha256: FileDigest::of(&bytes), bytes: bytes.len() as u64 };
+        if self.is_dry_run {
+            return Box::pin(async move { Ok(content) });
+        }
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let stored = with_file_store(&engine, move |store| {
+                let mut file = store.begin_receive()?;
+                file.append(&bytes).and_then(|()| store.commit(file))
+            });
+            let receipt = stored
+                .await
+                .map_err(|why| JobError::failed(format!("cannot store the file: {why}")))?;
+            let replicated = upload_replication::store_on_majority(&engine, content, receipt).await;
+            replicated.map(|()| content).map_err(|why| JobError::failed(why.to_string()))
+        })
+    }
+
+    fn is_file_unavailable(&self, path: &str) -> bool {
+        self.engine.pending_files.lock().failures.get(path) == Some(&FileSyncFailure::Missing)
+    }
+
+    fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            if node == engine.identity.node_id {
+                return fetch::has_all_files(&engine).await;
+            }
+            let answer =
+                get_json_from_node(&engine, node, "/has-all-files".to_owned(), FILE_CHECK_WAIT);
+            answer.await.unwrap_or(false)
+        })
+    }
+
+    fn read_plugin_manifest(
+        &self,
+        archive: FileDigestAndSize,
+    ) -> BoxFuture<'static, Result<PluginManifest, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            if archive.bytes > ARCHIVE_BYTES_MAX {
+                return Err(JobError::failed(
+                    "a plug-in may have 256 MiB; put its data in a bucket",
+                ));
+            }
+            let stored = fetch::fetch_file_if_missing(&engine, archive, FILE_ROUTE, None).await;
+            stored.map_err(|why| JobError::failed(format!("the archive cannot be read: {why}")))?;
+            let read = with_file_store(&engine, move |store| {
+                let file = std::io::BufReader::new(store.open(&archive.sha256.to_string())?);
+                plugin_archive::read_manifest(file).map_err(std::io::Error::other)
+            });
+            read.await.map_err(|why| JobError::failed(why.to_string()))
+        })
+    }
+
+    fn query_plugin_system_user(
+        &self,
+        node: u32,
+        plugin: String,
+    ) -> BoxFuture<'static, Result<String, String>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            if node == engine.identity.node_id {
+                return super::plugin_command::plugin_user(&engine, &plugin);
+            }
+            let answer =
+                get_json_from_node(&engine, node, format!("/plugin-user/{plugin}"), ASK_WAIT);
+            answer.await.ok_or_else(|| "it does not answer".to_owned())?
+        })
+    }
+
+    fn bucketfs_port(&self) -> Option<u16> {
+        self.engine.settings.load().files.listen.map(|address| address.port())
+    }
+}

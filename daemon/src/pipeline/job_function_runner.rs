@@ -1,0 +1,46 @@
+//! Runs a job function once to produce a plan: the job's outcome and the changes that it would
+//! make.
+
+use super::job_environment::JobWorld;
+use crate::engine::Engine;
+use crate::pipeline::job_environment::JobNonceAndLiveJob;
+use futures_util::FutureExt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_jobs::{Job, JobError, Run};
+
+/// Runs the job function against `state`. This never fails, because an error or a panic becomes a
+/// failed plan.
+pub async fn run_job_function(
+    engine: &Arc<Engine>,
+    job: &'static Job,
+    user: &str,
+    params: &Params,
+    state: Arc<State>,
+    facts: JobNonceAndLiveJob,
+    dry_run: bool,
+) -> JobPlan {
+    let mut world = JobWorld::new(engine.clone(), facts);
+    world.is_dry_run = dry_run;
+    let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
+    for warning in
+        tiebeam_core::job_call_validation::warn_about_non_string_values(&job.declaration, params)
+    {
+        run.warn(warning);
+    }
+    let function = AssertUnwindSafe(tiebeam_jobs::run_job_to_plan(job, run.clone(), dry_run));
+    let mut plan = function.catch_unwind().await.unwrap_or_else(|_| {
+        tracing::error!(job = job.declaration.name, "a job function panicked");
+        let why = "the job failed by a fault of the daemon; its log names the place";
+        run.into_plan(Err(JobError::failed(why)), dry_run)
+    });
+    if let Some(preview) = &mut plan.dry_run {
+        let locks = job.declaration.required_locks(&engine.applied.state(), params);
+        let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
+        preview["locks"] = serde_json::json!(locks);
+    }
+    plan
+}

@@ -1,0 +1,150 @@
+//! Builds a caller's view of a job: the result object with the caller's own secrets. Jobs that the
+//! caller may not see stay hidden.
+
+use crate::engine::Engine;
+use crate::engine::record_lookup::HistoryUnreadable;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::raft_proposal::DerivedSecretRef;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::{State, live_job};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
+use tiebeamd_front::service_trait::RpcCallContext;
+
+/// The record of a job and whether it ended.
+type ScannedHistoryRecord = Option<(Arc<JobRecord>, bool)>;
+
+/// The record of a job that `user` may see, and whether it ended.
+///
+/// # Errors
+/// `unknown_job_id` for both a hidden and a nonexistent job. A user who may see all jobs gets
+/// `internal` if the record may be in a gap or a damaged part of the history.
+pub fn visible_job_record(
+    engine: &Engine,
+    user: &str,
+    id: &str,
+) -> Result<(Arc<JobRecord>, bool), RpcError> {
+    filter_for_viewer(&engine.job_visibility_for_user(user), id, engine.job_record(id))
+}
+
+/// Hides a looked-up job record if the viewer may not see it. A user who cannot see all jobs gets
+/// the same error for hidden, missing and unreadable jobs, so that the three cases cannot be
+/// distinguished.
+fn filter_for_viewer(
+    viewer: &JobVisibilityScope,
+    id: &str,
+    found: Result<ScannedHistoryRecord, HistoryUnreadable>,
+) -> Result<(Arc<JobRecord>, bool), RpcError> {
+    match found {
+        Ok(Some((record, ended))) if viewer.can_see_job(&record.user, &record.job) => {
+            Ok((record, ended))
+        }
+        Err(unreadable) if viewer.sees_all => {
+            Err(RpcError::new(ErrorCode::Internal, unreadable.to_string()))
+        }
+        _ => Err(RpcError::unknown_job_id(id)),
+    }
+}
+
+/// Builds the result of an ended job. The job's owner gets its one-time secrets, unless the call
+/// came with an API token.
+pub fn job_result_for_user(
+    engine: &Engine,
+    call: &RpcCallContext,
+    record: &JobRecord,
+) -> ResultObject {
+    let mut result = live_job::result_object(record);
+    if let Some(caller) = call.caller.as_ref().filter(|caller| !caller.has_api_token()) {
+        add_one_time_secrets(engine, &caller.user, record, &mut result);
+    }
+    result
+}
+
+/// Re-derives the one-time secrets of a result, if `user` owns the job.
+fn add_one_time_secrets(
+    engine: &Engine,
+    user: &str,
+    record: &JobRecord,
+    result: &mut ResultObject,
+) {
+    let state = engine.applied.state();
+    let Some(Value::Object(output)) = &mut result.result_output else { return };
+    let secrets = unexpired_secrets(&state, &record.job, engine.applied.cluster_time_us());
+    if secrets.is_empty()
+        || !engine.job_visibility_for_user(user).owns_job(&record.user, &record.job)
+    {
+        return;
+    }
+    let until =
+        record.stages.finished.map(|end| end.0.saturating_add_unsigned(live_job::DERIVED_US));
+    if until.is_some_and(|until| until < engine.now_for_expiry().wall.0) {
+        return;
+    }
+    for secret in secrets {
+        let derived = engine.keys.cluster.derive_one_time_secret(
+            &secret.purpose,
+            &secret.subject,
+            &secret.nonce,
+        );
+        if let Ok(derived) = derived {
+            output.insert(secret.field.clone(), json!(secret.render_secret(derived.expose())));
+        }
+    }
+}
+
+/// The secrets of this job's result that have not expired at cluster time `clock_us`. State's own
+/// clock is not used, because it does not advance while the log is idle.
+fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
+    let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
+    let derived = derived.filter(|(until, _)| clock_us <= *until);
+    derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_expires_while_the_cluster_is_idle() {
+        let secret = DerivedSecretRef {
+            field: "token".into(),
+            purpose: "join".into(),
+            subject: "12".into(),
+            nonce: "n".into(),
+            form: None,
+        };
+        let mut state = State::default();
+        state.derived.insert(7, (600, vec![secret.clone()]));
+        // No entry has advanced State's clock.
+        assert_eq!(state.clock_us, 0);
+        assert_eq!(unexpired_secrets(&state, "11.7", 600), [secret]);
+        assert!(unexpired_secrets(&state, "11.7", 601).is_empty());
+        assert!(unexpired_secrets(&state, "11.8", 1).is_empty());
+    }
+
+    #[test]
+    fn hidden_missing_and_unreadable_jobs_are_indistinguishable() {
+        let state = tiebeam_core::fixture::single_node_state();
+        let record = serde_json::from_value(tiebeamd_store::history::fixture::sample_job_record(3))
+            .expect("a record");
+        let record: Arc<JobRecord> = Arc::new(record);
+        let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadable>| {
+            filter_for_viewer(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
+                .map(drop)
+                .map_err(|error| error.code)
+        };
+        let hidden = || Ok(Some((record.clone(), true)));
+        let unknown = Err(ErrorCode::UnknownJobId);
+        assert_eq!(lookup("eve", hidden()), unknown);
+        assert_eq!(lookup("eve", Ok(None)), unknown);
+        assert_eq!(lookup("eve", Err(HistoryUnreadable)), unknown, "it may be one that never was");
+        assert_eq!(
+            lookup("admin", Err(HistoryUnreadable)),
+            Err(ErrorCode::Internal),
+            "nothing is hidden"
+        );
+        assert_eq!(lookup("admin", Ok(None)), unknown);
+        assert_eq!(lookup("admin", hidden()), Ok(()));
+    }
+}

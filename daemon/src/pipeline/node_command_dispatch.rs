@@ -1,0 +1,162 @@
+//! The master's side of running a job's command on a node: waits for the node to be online,
+//! proposes the command's intent entry, and awaits the result.
+//!
+//! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
+//! the waiting.
+
+use super::job_environment::RunningJobHandle;
+use super::propose_job_entries::{memoize_job_value, propose_job_entry};
+use crate::engine::Engine;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::raft_proposal::{Body, CommandRunIntent, ExpireDeviceRequestProposal};
+use tiebeam_executor::device_request_expiry;
+use tiebeam_executor::job_function_driver::should_stop_commands;
+use tiebeam_executor::node_command_steps::{self, CommandNodeLiveness, NextCommandStep};
+use tiebeam_jobs::{CommandRequest, JobError};
+use tiebeam_proto::canonical;
+use tiebeam_proto::plugin::ProgramResult;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::report;
+use tokio::time::Instant;
+
+/// The interval between checks of whether a node is online, whether it can take another device
+/// request, and whether a device request has expired.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs a command of a live job. Proposes a log entry that announces the command (its intent
+/// entry), and awaits the result. If the scheduler has stopped waiting for the job's commands,
+/// returns a result only if one is already known.
+pub async fn run_node_command(
+    engine: &Arc<Engine>,
+    RunningJobHandle { sequence, mut given_up, .. }: RunningJobHandle,
+    request: CommandRequest,
+) -> Result<CommandRecord, JobError> {
+    let plain = serde_json::to_value(&request)
+        .map_err(|error| log_internal_error("write a command", &error))?;
+    let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
+    // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
+    // the digest in State.
+    let digest = engine.keys.cluster.keyed_digest(&plain);
+    let command = (sequence, request.key.as_str());
+    let begun = Instant::now();
+    loop {
+        let is_given_up = *given_up.borrow_and_update();
+        let state = engine.applied.state();
+        let node = command_node_liveness(engine, sequence, &request, begun);
+        if let Some(due_us) = device_request_expiry::request_expiry_us(&state, command) {
+            expire_device_request_if_due(engine, command, due_us).await?;
+            continue;
+        }
+        match node_command_steps::next_command_action(&state, command, &digest, is_given_up, node) {
+            NextCommandStep::Ended(record) => return Ok(*record),
+            NextCommandStep::Refused(refusal) => return Err(refusal.into()),
+            // The command's end wakes this task. The loop then rereads State, which may have been
+            // replaced.
+            NextCommandStep::Await => tokio::select! {
+                _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
+                Ok(()) = given_up.changed() => {}
+                () = wait_for_offline_node_timeout(engine, sequence, &request, begun) => {}
+            },
+            NextCommandStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
+            NextCommandStep::GiveUpNode(key) => {
+                memoize_job_value(engine, sequence, key, Value::Null).await?;
+            }
+            NextCommandStep::ProposeIntent
+                if request.act.is_some()
+                    && !device_request_expiry::has_free_device_request_slot(
+                        &state,
+                        request.node,
+                    ) =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            NextCommandStep::ProposeIntent => {
+                let sealed = engine.keys.cluster.seal(&plain);
+                let intent = CommandRunIntent {
+                    job: sequence,
+                    key: request.key.clone(),
+                    node: request.node,
+                    digest: digest.clone(),
+                    spec: sealed.map_err(|error| log_internal_error("seal a command", &error))?,
+                    deadline_us: request.timeout_s.saturating_mul(1_000_000),
+                    time: engine.proposer.wall_now(),
+                    terms: request.terms,
+                };
+                propose_job_entry(engine, sequence, Body::Intent(intent)).await?;
+            }
+        }
+    }
+}
+
+/// Decrypts the result that a command's program wrote. No result is the same as an empty one.
+pub async fn decrypt_program_result(
+    engine: Arc<Engine>,
+    sealed: Option<String>,
+) -> Result<ProgramResult, JobError> {
+    let Some(sealed) = sealed else { return Ok(ProgramResult::default()) };
+    super::wait_for_job_stop_or_key::wait_for_cluster_key(&engine.keys.cluster, &sealed).await;
+    let plain = engine.keys.cluster.open(&sealed);
+    let plain = plain.map_err(|error| log_internal_error("open the program's result", &error))?;
+    serde_json::from_slice(plain.expose())
+        .map_err(|_| JobError::failed("the program's result cannot be read"))
+}
+
+/// Proposes to expire the device request if the cluster time `due_us` has passed, then sleeps for
+/// one poll interval.
+async fn expire_device_request_if_due(
+    engine: &Engine,
+    (job, key): (u64, &str),
+    due_us: u64,
+) -> Result<(), JobError> {
+    if engine.applied.cluster_time_us() >= due_us {
+        propose_job_entry(
+            engine,
+            job,
+            Body::Expire(ExpireDeviceRequestProposal { job, key: key.to_owned() }),
+        )
+        .await?;
+    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    Ok(())
+}
+
+/// Determines whether the command's node is online, is offline and still awaited, or has timed out.
+/// The wait started at `begun`. If the job is being stopped, the node counts as online, because the
+/// log entry that would start the command will be refused anyway.
+fn command_node_liveness(
+    engine: &Engine,
+    job: u64,
+    request: &CommandRequest,
+    begun: Instant,
+) -> CommandNodeLiveness {
+    let state = engine.applied.state();
+    let online = !engine.cluster.is_offline(request.node)
+        || should_stop_commands(&state, job, engine.applied.cluster_time_us());
+    let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+    CommandNodeLiveness::from_offline_duration(
+        online,
+        waited_us,
+        request.timeout_s.saturating_mul(1_000_000),
+    )
+}
+
+/// Resolves when the command's node is offline and the command's timeout has elapsed.
+async fn wait_for_offline_node_timeout(
+    engine: &Engine,
+    job: u64,
+    request: &CommandRequest,
+    begun: Instant,
+) {
+    tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
+    while command_node_liveness(engine, job, request, begun) != CommandNodeLiveness::TimedOut {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Logs an internal error, and returns a job error that points to the log.
+pub fn log_internal_error(what: &str, error: &dyn std::error::Error) -> JobError {
+    tracing::error!(error = %report::chain(error), "cannot {what}");
+    JobError::Failed(format!("cannot {what}"))
+}

@@ -1,0 +1,147 @@
+//! The errors that keep a node from running.
+
+use crate::background::certificates::served_certificate::ServedCertificateError;
+use crate::local::hardening::{self, ProcessOrDataDirError};
+use crate::local::keys::NodeKeyError;
+use crate::local::node_identity::IdentityError;
+use crate::local::settings::SettingsError;
+use crate::state::replica_threads::RaftReplicaError;
+use nix::unistd::{Uid, User};
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use tiebeam_replica::recovery::RaftRecoveryError;
+use tiebeamd_front::ApiServerStartError;
+use tiebeamd_host::CommandRunnerError;
+use tiebeamd_store::history::HistoryError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DaemonRunError {
+    /// Hardening the process or checking the data directory failed.
+    #[error("this node cannot start")]
+    Hygiene(#[source] ProcessOrDataDirError),
+    /// The data directory has no readable node identity.
+    #[error(
+        "{} is no node's data folder. Is its disk mounted? A member that lost its data: \
+         node_remove it on another one, then tiebeamd join. Only for a new cluster: tiebeamd init",
+        .0.display()
+    )]
+    Identity(PathBuf, #[source] IdentityError),
+    /// A file in the data directory belongs to another user.
+    #[error(
+        "{} belongs to {owner}, and the daemon runs as {own}. As root, run: chown -R {own} {}",
+        .file.display(),
+        .data.display()
+    )]
+    Owner {
+        /// The data folder.
+        data: PathBuf,
+        /// The first file found that belongs to another user.
+        file: PathBuf,
+        /// The file's owner.
+        owner: String,
+        /// The daemon's user.
+        own: String,
+    },
+    /// The settings are wrong.
+    #[error("the settings are wrong")]
+    Settings(#[source] SettingsError),
+    /// The keys cannot be used.
+    #[error(
+        "the keys cannot be used. Put keys/ back from a copy, or remove this node on another one \
+            and join again"
+    )]
+    Keys(#[source] NodeKeyError),
+    /// The certificates cannot be used.
+    #[error("the certificates cannot be used")]
+    Certificates(#[source] ServedCertificateError),
+    /// Snapshot or log cannot be used.
+    #[error("the replicated state cannot be recovered")]
+    Replica(#[source] RaftReplicaError),
+    /// The history cannot be used.
+    #[error("the history cannot be opened")]
+    History(#[source] HistoryError),
+    /// The command journal cannot be used.
+    #[error("the command journal cannot be opened")]
+    Host(#[source] CommandRunnerError),
+    /// The node certificate cannot be used for peer connections.
+    #[error("the node certificate cannot be used towards other nodes")]
+    Peers(#[source] crate::cluster::peer::PeerTlsError),
+    /// The address cannot be listened on.
+    #[error("cannot listen on {0}")]
+    Listen(std::net::SocketAddr, #[source] std::io::Error),
+    /// The API server cannot start.
+    #[error("cannot serve")]
+    Front(#[source] ApiServerStartError),
+    /// The runtime or a signal handler cannot be made.
+    #[error("the runtime cannot start")]
+    Runtime(#[source] std::io::Error),
+    /// The log is truncated. The history has records whose entries are missing from the log.
+    #[error(
+        "the log in {} has lost its end: the history has records up to {history}, snapshot and \
+         log only up to {chain}; going on would give the lost ids and revisions away again",
+        .data.display()
+    )]
+    LogLost {
+        /// The data folder.
+        data: PathBuf,
+        /// The index of the newest record in the history files.
+        history: u64,
+        /// The index of the newest history record according to the replicated state.
+        chain: u64,
+    },
+    /// No leader was elected, although this node is the only voter.
+    #[error("this node did not become the master of its own cluster")]
+    NoLeader,
+    /// The thread that writes the YAML copies of job records cannot be started.
+    #[error("the job files cannot be written")]
+    JobFiles(#[source] std::io::Error),
+}
+
+fn user_name(uid: Uid) -> String {
+    User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+}
+
+impl DaemonRunError {
+    /// Replaces a permission error with an ownership error if another user owns a file in `data`.
+    #[must_use]
+    pub fn diagnose_wrong_owner(self, data: &Path) -> DaemonRunError {
+        let mut causes =
+            std::iter::successors(Some(&self as &dyn Error), |error| (*error).source());
+        let is_denied = causes.any(|cause| {
+            cause.downcast_ref::<io::Error>().map(io::Error::kind)
+                == Some(io::ErrorKind::PermissionDenied)
+        });
+        let Some((file, owner)) =
+            is_denied.then(|| hardening::find_inaccessible_file(data)).flatten()
+        else {
+            return self;
+        };
+        let owner = user_name(Uid::from_raw(owner));
+        DaemonRunError::Owner {
+            data: data.to_owned(),
+            file,
+            owner,
+            own: user_name(Uid::effective()),
+        }
+    }
+
+    /// Whether the stored data is corrupt. A retry cannot help then, so the node must report the
+    /// damage.
+    pub fn is_data_corruption(&self) -> bool {
+        match self {
+            DaemonRunError::LogLost { .. } => true,
+            DaemonRunError::History(error) => {
+                matches!(error, HistoryError::Damaged { .. } | HistoryError::Forked { .. })
+            }
+            DaemonRunError::Replica(RaftReplicaError::Recover(error)) => matches!(
+                error,
+                RaftRecoveryError::Damaged { .. }
+                    | RaftRecoveryError::LogLost { .. }
+                    | RaftRecoveryError::SnapshotLost { .. }
+            ),
+            DaemonRunError::Replica(RaftReplicaError::State(error)) => !error.needs_newer_version(),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Uploads and deletions. Each ends as one job, which runs on the master.
+//!
+//! An upload is listed only after a majority of the voters has its bytes. A node that dies before
+//! that leaves nothing but unreferenced bytes, which the sweep deletes.
+
+use super::{TRANSFERS_MAX, acquire_transfer_permit, stopping_error};
+use crate::background::file_replication::fetch::{self, FileReplicationError};
+use crate::background::file_replication::upload_replication::{self, BucketFileSyncRequest};
+use crate::background::file_replication::with_file_store;
+use crate::cluster::peer_download::append_chunk;
+use crate::engine::Engine;
+use crate::pipeline::admission_limits::is_disk_full_error;
+use crate::service::client_service::run_or_forward;
+use bytes::Bytes;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::bucket_files::{BucketUploadError, FILE_BYTES_MAX, FileDigestAndSize};
+use tiebeam_core::file_digest::FileDigest;
+use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
+use tiebeamd_front::bucket_request::{BucketError, BucketReply, UploadBody};
+use tiebeamd_front::service_trait::RpcCallContext;
+use tiebeamd_store::crash_point::crash_point;
+use tiebeamd_store::file_store::FileStoreCommitReceipt;
+use tokio::sync::Semaphore;
+
+static UPLOADS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
+/// The bytes that are collected for one write.
+const BATCH_BYTES: usize = 512 << 10;
+/// The time that an upload waits for an election before it is refused.
+const MASTER_WAIT: Duration = Duration::from_secs(6);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const JOB_ATTEMPTS_MAX: u32 = 3;
+
+fn file_put_error_to_http(refusal: BucketUploadError) -> BucketError {
+    let status = match refusal {
+        BucketUploadError::InvalidPath(_) => StatusCode::BAD_REQUEST,
+        BucketUploadError::NoBucket(_) => StatusCode::NOT_FOUND,
+        BucketUploadError::InTheWay(_) => StatusCode::CONFLICT,
+        BucketUploadError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        BucketUploadError::TooManyFiles => StatusCode::INSUFFICIENT_STORAGE,
+    };
+    BucketError::new(status, refusal)
+}
+
+fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketError {
+    match error.into() {
+        FileReplicationError::DiskFull => BucketError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            "this node's disk has no room for the file; make room, or lower disk.free_bytes_min",
+        ),
+        other => BucketError::unavailable(format!("this node cannot store the file: {other}")),
+    }
+}
+
+fn rpc_error_to_http(error: RpcError) -> BucketError {
+    let status = match error.code {
+        ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
+        ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+        _ if is_disk_full_error(&error) => StatusCode::INSUFFICIENT_STORAGE,
+        _ if error.is_no_such() => StatusCode::NOT_FOUND,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    BucketError::new(status, error.with_hint())
+}
+
+/// Collects about `BATCH_BYTES` of the body. An empty batch is its end.
+async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketError> {
+    let mut batch = Vec::new();
+    while batch.len() < BATCH_BYTES
+        && let Some(chunk) = body.next_chunk().await?
+    {
+        batch.extend_from_slice(&chunk);
+    }
+    Ok(batch.into())
+}
+
+/// Streams the body into this node's store.
+async fn receive_upload(
+    engine: &Engine,
+    body: &mut UploadBody,
+) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketError> {
+    let mut file = with_file_store(engine, |store| store.begin_receive())
+        .await
+        .map_err(store_error_to_http)?;
+    let mut batch = read_body_batch(body).await?;
+    while !batch.is_empty() {
+        if file.bytes() + batch.len() as u64 > FILE_BYTES_MAX {
+            return Err(file_put_error_to_http(BucketUploadError::TooLarge));
+        }
+        if !fetch::has_room_for(engine, batch.len() as u64) {
+            return Err(store_error_to_http(FileReplicationError::DiskFull));
+        }
+        let (written, next) = tokio::join!(append_chunk(file, batch), read_body_batch(body));
+        file = written.map_err(store_error_to_http)?;
+        batch = next?;
+        crash_point("upload.batch.after");
+    }
+    let sha256 = FileDigest::parse(&file.digest())
+        .ok_or_else(|| store_error_to_http(FileReplicationError::Missing))?;
+    let content = FileDigestAndSize { sha256, bytes: file.bytes() };
+    let receipt =
+        with_file_store(engine, |store| store.commit(file)).await.map_err(store_error_to_http)?;
+    Ok((content, receipt))
+}
+
+async fn wait_for_master(engine: &Engine) -> Result<(), BucketError> {
+    let elected = async {
+        while engine.cluster.online_leader().is_none() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+    let waited = tokio::time::timeout(MASTER_WAIT, elected).await;
+    waited.map_err(|_| BucketError::unavailable("there is no master now, so no file can change"))
+}
+
+/// Runs the job on the master, once, and waits for the members' copies.
+async fn run_file_job(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    job: &str,
+    path: &str,
+    mut params: Value,
+) -> Result<BucketReply, BucketError> {
+    params["path"] = json!(path);
+    let request_id = engine.keys.cluster.generate_nonce().map_err(BucketError::unavailable)?;
+    let arguments = vec![json!(job), json!({"params": params, "request_id": request_id})];
+    let mut attempts = 1;
+    let answer = loop {
+        let arguments = Params::Positional(arguments.clone());
+        match run_or_forward(engine, call.clone(), "job_exec", arguments).await {
+            Err(error)
+                if error.code == ErrorCode::OutcomeUnknown && attempts < JOB_ATTEMPTS_MAX =>
+            {
+                attempts += 1;
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            answer => break answer.map_err(rpc_error_to_http)?,
+        }
+    };
+    let result = ResultObject::deserialize(answer).map_err(BucketError::unavailable)?;
+    let ResultObject { result_jobid: job, result_desc: why, .. } = result;
+    match result.result_code {
+        0 => crash_point("upload.job.after"),
+        UNFINISHED => return Err(BucketError::unavailable(format!("job {job} has not ended yet"))),
+        _ => return Err(BucketError::new(StatusCode::CONFLICT, format!("job {job}: {why}"))),
+    }
+    let request = BucketFileSyncRequest { path: path.to_owned(), job };
+    call.stop
+        .run_until_cancelled(upload_replication::sync_on_online_members(engine, &request))
+        .await;
+    Ok(BucketReply::Done)
+}
+
+pub(super) async fn upload(
+    engine: &Arc<Engine>,
+    mut call: RpcCallContext,
+    path: &str,
+    body: &mut UploadBody,
+) -> Result<BucketReply, BucketError> {
+    let announced = body.content_length().unwrap_or(0);
+    engine.applied.state().check_file_put(path, announced).map_err(file_put_error_to_http)?;
+    if !fetch::has_room_for(engine, announced) {
+        return Err(store_error_to_http(FileReplicationError::DiskFull));
+    }
+    let store = async {
+        wait_for_master(engine).await?;
+        let _permit = acquire_transfer_permit(&UPLOADS).await?;
+        let (content, receipt) = receive_upload(engine, body).await?;
+        crash_point("upload.store.after");
+        upload_replication::store_on_majority(engine, content, receipt).await.map_err(
+            |refusal| match refusal.has_full_disk {
+                true => BucketError::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
+                false => BucketError::unavailable(refusal),
+            },
+        )?;
+        crash_point("upload.majority.after");
+        Ok(content)
+    };
+    let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
+    Arc::make_mut(&mut call.facts).bytes = content.bytes;
+    run_file_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
+        // The bucket may have changed during the upload.
+        let recheck = engine.applied.state().check_file_put(path, content.bytes);
+        recheck.err().map_or(error, file_put_error_to_http)
+    })
+}
+
+pub(super) async fn delete(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    path: &str,
+) -> Result<BucketReply, BucketError> {
+    run_file_job(engine, call, "file_delete", path, json!({})).await
+}

@@ -1,0 +1,76 @@
+//! Remembers whether files matched their SHA-256, so that a file is hashed again only after it has
+//! changed.
+
+use crate::incoming_file::digest_of;
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// For each inode, a fingerprint of its last change, its digest and the result. Both are 64-bit
+/// hashes, because a node has up to 200,000 such files.
+#[derive(Debug, Default)]
+pub struct FileDigestCheckCache(Mutex<BTreeMap<u64, u64>>);
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn inode_key(metadata: &Metadata) -> u64 {
+    hash_of((metadata.dev(), metadata.ino()))
+}
+
+fn fingerprint_check_result(metadata: &Metadata, digest: &str, is_intact: bool) -> u64 {
+    hash_of((metadata.ctime(), metadata.ctime_nsec(), metadata.len(), digest, is_intact))
+}
+
+impl FileDigestCheckCache {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lookup(&self, metadata: &Metadata, digest: &str) -> Option<bool> {
+        let stored = *self.lock().get(&inode_key(metadata))?;
+        [true, false]
+            .into_iter()
+            .find(|it| fingerprint_check_result(metadata, digest, *it) == stored)
+    }
+
+    /// Whether the file is intact, if it was hashed since its last change.
+    pub fn cached_result(&self, path: &Path, digest: &str) -> Option<bool> {
+        self.lookup(&fs::symlink_metadata(path).ok()?, digest)
+    }
+
+    /// Whether `path` is a regular file with this SHA-256.
+    pub fn is_intact(&self, path: &Path, digest: &str) -> bool {
+        let Some(metadata) = fs::symlink_metadata(path).ok().filter(Metadata::is_file) else {
+            return false;
+        };
+        self.lookup(&metadata, digest).unwrap_or_else(|| {
+            let Ok(found) = File::open(path).and_then(digest_of) else { return false };
+            let is_intact = found == digest;
+            self.lock().insert(
+                inode_key(&metadata),
+                fingerprint_check_result(&metadata, digest, is_intact),
+            );
+            is_intact
+        })
+    }
+
+    /// Notes a file that was just written. Call it after the rename, which counts as a change.
+    pub fn mark_intact(&self, path: &Path, digest: &str) {
+        if let Ok(metadata) = fs::symlink_metadata(path) {
+            self.lock()
+                .insert(inode_key(&metadata), fingerprint_check_result(&metadata, digest, true));
+        }
+    }
+
+    /// Has every file hashed again, which finds damage by the disk itself.
+    pub fn clear_cached_results(&self) {
+        self.lock().clear();
+    }
+}
