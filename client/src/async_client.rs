@@ -196,7 +196,8 @@ impl Client {
         if result.result_code == UNFINISHED {
             match self.wait_for_result(&result.result_jobid).await {
                 Ok(ended) => return Ok(ended),
-                // Report a warning, because an error would suggest that no job was started.
+                // The job has started, and only the wait failed. Report that as a warning, because
+                // an error would suggest that no job was started.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
             }
         }
@@ -301,7 +302,7 @@ impl Client {
         parse_reply("job_finished", self.call_idempotent("job_finished", json!([job])).await?)
     }
 
-    /// A job's result. It has code 5 while the job is running.
+    /// Fetches a job's result. Its `result_code` is 5 (unfinished) while the job is running.
     ///
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
@@ -361,9 +362,10 @@ impl Client {
 
     /// Cancels a job. The call is idempotent.
     ///
-    /// # Errors `unknown_job_id`. `outcome_unknown` if the response to the first attempt was lost
-    /// and the retry came too late, because the first attempt may have cancelled the job. Otherwise
-    /// as [`call`](Self::call).
+    /// # Errors
+    /// `unknown_job_id`. `outcome_unknown` if the response to the first attempt was lost and the
+    /// retry came too late, because the first attempt may have cancelled the job. Otherwise as
+    /// [`call`](Self::call).
     pub async fn cancel(&self, job: &str) -> Result<Cancelled, Error> {
         let params = json!([job]);
         let (reply, lost) = match self.call("job_cancel", params.clone(), false).await {
@@ -442,7 +444,7 @@ impl Client {
         self.call_idempotent("user_logout", json!([token.expose()])).await.map(drop)
     }
 
-    /// The caller as the cluster authenticates it: `{user, groups, via, expires}`.
+    /// Fetches the caller's authenticated identity: `{user, groups, via, expires}`.
     ///
     /// # Errors
     /// As [`call`](Self::call).

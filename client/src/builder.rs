@@ -162,7 +162,7 @@ impl ClientBuilder {
         } else {
             for url in &self.urls {
                 let address = NodeAddress::parse(url)?;
-                // The same address may come from several sources.
+                // Skip duplicates. The same address may be both configured and cached, for example.
                 if !members.contains(&address) {
                     members.push(address);
                 }

@@ -12,7 +12,7 @@ const POLL: Duration = Duration::from_secs(20);
 const MISSING_PATH: &str = "there is nothing at ";
 
 impl Client {
-    /// The value at `path`, with the secrets below `app` in clear.
+    /// Fetches the configuration value at `path`, with the secrets below `app` in plain text.
     ///
     /// # Errors
     /// The errors of [`Client::run`].
@@ -20,7 +20,9 @@ impl Client {
         let params = json!({"path": path, "reveal": true});
         let options = StartOptions::default();
         loop {
-            // Only the answer of `job_exec` has the secrets, so an unfinished call is repeated.
+            // The plaintext secrets appear only in the direct response to `job_exec`, not in the
+            // stored result. If the job does not finish in time, run it again instead of fetching
+            // its result.
             let result = self.exec_within("config_get", params.clone(), &options, POLL).await?;
             match result.result_code {
                 0 => return Ok(result.result_output.unwrap_or_default()),
@@ -31,7 +33,7 @@ impl Client {
     }
 
     /// Waits until the value at `path` differs from `known`, and returns it. An absent value is
-    /// `null`, and a secret is its commitment. Dropping the future ends the wait.
+    /// `null`, and a secret is represented by its digest. Dropping the future ends the wait.
     ///
     /// # Errors
     /// The errors of [`Client::run`].
@@ -40,7 +42,8 @@ impl Client {
         let mut filter = json!({"path": path});
         let mut wait = Duration::ZERO;
         loop {
-            // The cursor is taken before the read, so that no change falls between them.
+            // Fetch the event cursor before reading the value. A change after the read then ends
+            // the next poll, so no change is missed.
             let call = json!([filter, wait.as_secs()]);
             let events = self.call_long_poll("events", call, true, wait).await?;
             let last = events.as_array().and_then(|events| events.last());

@@ -139,7 +139,7 @@ impl EventStream {
     /// closed counts against that limit for a few more minutes.
     pub async fn close(self) {
         if let Some(subscription) = self.subscription {
-            // A node that no longer knows the subscription has already ended it.
+            // Ignore errors. If the node no longer knows the subscription, it has already ended.
             let _ = self.client.call("unsubscribe", json!([subscription]), true).await;
         }
     }
@@ -156,8 +156,8 @@ impl EventStream {
             };
             let client = self.client.clone();
             let call = json!([subscription, POLL.as_secs()]);
-            // The node delivers each event once, so a retry would skip the events of a lost
-            // response.
+            // Do not mark this call as repeatable. The node delivers each event only once, so a
+            // retry would skip the events of a lost response.
             let answer = async move { client.call_long_poll("events", call, false, POLL).await };
             self.polling.spawn(answer);
         }

@@ -1,4 +1,5 @@
-//! Streams files to and from buckets. Any node serves them, so a node that fails is skipped.
+//! Uploads and downloads the files of buckets. Every node can serve a transfer, so the client tries
+//! the next node if one fails.
 
 use crate::Client;
 use crate::error::{Error, Source};
@@ -26,9 +27,10 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'
 const CHUNK_BYTES: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The slowest rate at which the cluster is expected to spread an upload, in bytes a second.
+/// The slowest expected rate at which the cluster replicates an upload to its nodes, in bytes per
+/// second.
 const REPLICATION_RATE_MIN: u64 = 5 << 20;
-/// The time that a node waits for the other nodes' copies.
+/// The time that the node receiving an upload waits for the other nodes to replicate the file.
 const COPY_WAIT: Duration = Duration::from_secs(60);
 /// The time that a node may take to fetch or verify a file of 16 GiB before it sends it.
 const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
@@ -36,7 +38,7 @@ const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
 /// A request body that reads a file, and counts its bytes.
 struct FileUploadBody {
     file: tokio::fs::File,
-    /// `None` for a pipe.
+    /// The file's size, or `None` if it is unknown, as for a pipe.
     bytes: Option<u64>,
     sent: Arc<AtomicU64>,
 }
@@ -114,7 +116,8 @@ impl Client {
             for node in self.caller.roster.failover_order() {
                 match attempt(node).await {
                     Err(error) if !error.retryable() => return Err(error),
-                    // A node's own reason is more useful than that another one is down.
+                    // Keep an earlier node's refusal as the error to report. It tells the user more
+                    // than the fact that this node is unreachable.
                     Err(Error::Unreachable { .. }) if matches!(last, Error::Transfer { .. }) => {}
                     Err(error) => last = error,
                     Ok(value) => return Ok(value),
@@ -158,13 +161,13 @@ impl Client {
         }
     }
 
-    /// Uploads a local file to `to`, which is `BUCKET/PATH`, and returns its size. When it returns,
-    /// every node that answers and has room has the file. `progress` gets the bytes sent so far,
-    /// and the size unless `from` is a pipe.
+    /// Uploads a local file to `to`, which is `BUCKET/PATH`, and returns its size. On success,
+    /// every reachable node with enough disk space has the file. `progress` gets the bytes sent so
+    /// far, and the size unless `from` is a pipe.
     ///
     /// # Errors
     /// [`Error::Transfer`] if the cluster refuses the file. After [`Error::Unreachable`] the file
-    /// is whole or absent, and the upload can be repeated.
+    /// is stored either completely or not at all, and the upload can be repeated.
     pub async fn upload(
         &self,
         from: &Path,
@@ -184,7 +187,8 @@ impl Client {
         if !metadata.is_file() {
             return self.upload_stream(open().await?, to, progress).await;
         }
-        // The files in `/proc` have content, but the size 0.
+        // Treat a size of 0 as unknown, because files in `/proc` report that size although they
+        // have content.
         let bytes = Some(metadata.len()).filter(|bytes| *bytes > 0);
         let progress = &progress;
         let attempt = |node: NodeAddress| async move {
@@ -194,8 +198,9 @@ impl Client {
         self.try_each_node(attempt).await
     }
 
-    /// Like [`Client::upload`], for the rest of an open file, pipe or socket. Those bytes cannot be
-    /// read again, so there is one attempt, on a node that answers.
+    /// Like [`Client::upload`], but reads an open file, pipe or socket from its current position.
+    /// Such input cannot be read twice, so the client picks a reachable node first and makes only
+    /// one attempt.
     ///
     /// # Errors
     /// As for [`Client::upload`].

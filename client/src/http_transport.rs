@@ -62,7 +62,7 @@ type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, 
 pub(crate) type RequestBody = BoxBody<Bytes, std::io::Error>;
 
 impl ClientHttpTransport {
-    /// `tls` is absent for a client that only knows a unix socket.
+    /// Creates the transport. `tls` is `None` for a client that uses only a unix socket.
     pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> ClientHttpTransport {
         let mut pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         pool.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
@@ -87,7 +87,8 @@ impl ClientHttpTransport {
         }
     }
 
-    /// Sends a request whose URI is a path, and returns when the head of the response has come.
+    /// Sends a request, and returns as soon as the response headers have arrived. The request's URI
+    /// is only a path, because `address` supplies the host.
     pub(crate) async fn open(
         &self,
         address: &NodeAddress,
@@ -137,7 +138,8 @@ async fn send_over_unix_socket(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| HttpSendFailure::NotSent(error.into()))?;
-    // The task ends when the response has been read or dropped.
+    // Drive the connection in a background task, which ends when the response has been read or
+    // dropped.
     tokio::spawn(connection);
     call.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
     sender.send_request(call).await.map_err(|error| HttpSendFailure::Unanswered(error.into()))

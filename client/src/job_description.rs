@@ -28,7 +28,7 @@ pub struct JobDescription {
     pub summary: String,
     /// The job's parameters, both mandatory and optional.
     pub parameters: BTreeMap<String, Parameter>,
-    /// Parameters that may be given in place of another.
+    /// Maps a parameter's name to the parameters that may be given in its place.
     pub substitutes: BTreeMap<String, Vec<String>>,
     /// The job's kind: `read`, `modify` (changes the configuration) or `act` (acts on nodes or
     /// devices).

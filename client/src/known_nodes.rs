@@ -80,7 +80,8 @@ impl NodeAddresses {
         self.discovers && due
     }
 
-    /// Takes the addresses from a result of `node_list`, and skips invalid ones.
+    /// Replaces the discovered nodes with the addresses in a `node_list` result. Invalid addresses
+    /// are skipped.
     pub(crate) fn set_discovered(&self, result: &Value) {
         let nodes = result["result_output"].as_object();
         let addresses =

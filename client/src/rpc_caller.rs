@@ -1,10 +1,10 @@
 //! Delivers one RPC call to the master. It follows redirects, tries other nodes and retries, so
-//! that the methods in `client` need not.
+//! that the methods of `Client` need not.
 //!
 //! This module decides which requests may be resent. Resending is always safe if the request cannot
 //! have arrived, or if the response was 302 or 503, because nothing was proposed then. A request
 //! that may have arrived is resent only if the call is *repeatable*: a read, or a job start with a
-//! `request_id`. Called by `client`; sends through `transport`.
+//! `request_id`. The module `http_transport` sends the individual requests.
 
 use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;

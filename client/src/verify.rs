@@ -61,7 +61,7 @@ impl std::fmt::Display for FolderProblem {
 /// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FolderReport {
-    /// Lines of `chain.jsonl` files.
+    /// The total number of hash chain lines in all `chain.jsonl` files.
     pub lines: u64,
     /// The number of job files whose hash matches the hash chain.
     pub files: u64,
@@ -82,7 +82,7 @@ pub struct FolderReport {
     /// The last hash of the second hash chain (`proof.jsonl`), in text form. Empty if there is no
     /// second chain.
     pub computed_head: String,
-    /// Job files in which an output, or the whole record, was erased.
+    /// The number of job files from which a command's output or the whole record was erased.
     pub erased: u64,
     /// The number of problems.
     pub problem_count: u64,
@@ -98,8 +98,8 @@ struct HashVerifiedJobFile {
     matched: bool,
     /// The record's digest, or `None` if the whole record was erased.
     digest: Option<Hash>,
-    /// Whether the record should be in the second hash chain (`proof.jsonl`), and whether its line
-    /// was found there.
+    /// Two flags: whether the record must have a line in the second hash chain (`proof.jsonl`), and
+    /// whether that line was found.
     proven: (bool, bool),
 }
 
@@ -120,8 +120,9 @@ struct JobFileFolderVerifier {
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
     addenda: BTreeMap<String, Vec<JobFileAddendum>>,
-    /// Maps each addendum's record index to its job id, and to its digest if `chain.jsonl` has
-    /// confirmed the addendum.
+    /// Maps the record index of each addendum (a late addition to a job's record) to the job's id
+    /// and the addendum's digest. The digest is `None` unless the job file has an addendum that
+    /// matches the line in `chain.jsonl`.
     addendum_jobs: BTreeMap<u64, (String, Option<Hash>)>,
     bounds: Bounds,
     /// The start of the second hash chain (`proof.jsonl`): its first record index, and the
@@ -137,9 +138,10 @@ struct JobFileFolderVerifier {
 /// # Errors
 /// A file or directory cannot be read.
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
-    // A running daemon writes files before it raises `files_to`, and deletes files after it moves
-    // the other bounds. So read `files_to` before listing the directory, and the other bounds
-    // afterwards.
+    // `bounds.json` gives the range of records whose job files must exist, and a running daemon may
+    // change it during this check. The daemon writes a file before it raises the upper bound
+    // `files_to`, and raises the lower bounds before it deletes a file. So read `files_to` before
+    // listing the directory, and the lower bounds afterwards.
     let files_to = read_required_file_range(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
@@ -402,7 +404,7 @@ impl JobFileFolderVerifier {
         }
     }
 
-    /// Checks that the lines of all days are one chain.
+    /// Checks that the lines of all daily `chain.jsonl` files form one unbroken hash chain.
     fn check_chain_continuity(&mut self) {
         let MergedHashChain { from, to, head, findings } =
             std::mem::take(&mut self.chain).join_and_verify();

@@ -1,8 +1,8 @@
 //! The program `tiebeamd`: reads its arguments and calls the library.
 //!
-//! The exec shim, the renderer, the device probe and the database agent run from the same
-//! executable. They are detected first, because they read no settings and the shim must not start
-//! threads.
+//! Four helper processes run from the same executable: the shim that supervises a command, the
+//! renderer of file templates, the device probe and the database agent. `main` checks for their
+//! subcommands first, because the helpers read no settings and the shim must not start threads.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -190,9 +190,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Re-executes the daemon once, with the environment variable that makes the allocator return freed
-/// memory at once. The allocator reads it only at process start. An idle node then needs less
-/// memory, and a loaded one is no slower.
+/// Re-executes the daemon once with `MIMALLOC_PURGE_DELAY=0`, which makes mimalloc return freed
+/// memory to the OS at once. The exec is needed because mimalloc reads the variable only at process
+/// start. The setting saves memory on an idle node and does not slow a loaded node.
 fn reexec_with_mimalloc_purge() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
-/// Label names that are reserved, because the `device_trust` job reads these facts from the BMC and
-/// device selectors use the names.
+/// Reserved label names. The `device_trust` job reads these properties from a device's BMC, and
+/// device selectors refer to them by the same names.
 const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
 /// Maximum number of names and fields that a file may mention, including repeats. This bounds the
 /// parsing time.
@@ -52,7 +52,8 @@ impl InventoryBuilder {
         }
     }
 
-    /// Counts mentions of names and fields toward the per-file limit that bounds parsing time.
+    /// Adds `mentions` to the number of names and fields processed so far, including repeats. Fails
+    /// above `MENTIONS_MAX`, which bounds the time to parse a file.
     pub fn spend_parse_budget(&mut self, mentions: usize) -> InventoryParseResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {

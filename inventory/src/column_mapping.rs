@@ -39,15 +39,15 @@ const SECRET_WORDS: [&str; 9] = [
 /// The field that a column fills.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ColumnTargetDeviceField {
-    /// A string, by its path among the device's fields.
+    /// A string field of the device, given by its path, such as `["bmc", "address"]`.
     Text(&'static [&'static str]),
     SshPort,
     Groups,
     /// A list field other than `groups`, such as aliases or outlets.
     List(&'static str),
     Label(String),
-    /// A secret. It is never stored, because labels are visible to every user who may view the
-    /// device.
+    /// A column that seems to hold a secret. It is skipped instead of being stored as a label,
+    /// because every user who may view the device can read its labels.
     Secret(String),
 }
 

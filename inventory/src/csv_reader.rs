@@ -1,4 +1,5 @@
-//! CSV as spreadsheets save it. The header row decides the separator, and rows above it are titles.
+//! Parses a CSV inventory as spreadsheets export it. The separator is detected from the header row.
+//! Rows above the header are treated as titles and skipped.
 
 use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::column_mapping::{self, ColumnTargetDeviceField};
@@ -20,7 +21,8 @@ pub struct CsvHeader {
 fn rows(text: &str, separator: u8) -> impl Iterator<Item = StringRecord> {
     let mut reader = ReaderBuilder::new();
     reader.delimiter(separator).has_headers(false).flexible(true);
-    // No row can fail, because the reader accepts any row length and the input is UTF-8.
+    // `flatten` drops no rows. Reading a row cannot fail, because the reader accepts any row length
+    // and the input is valid UTF-8.
     reader.from_reader(text.as_bytes()).into_records().flatten()
 }
 
@@ -169,7 +171,8 @@ fn read_row(
     Ok(())
 }
 
-/// Whether a line inside a cell has as many cells as the table's rows.
+/// Whether a line inside a quoted cell splits into as many cells as the header has. Such a line
+/// suggests that an unclosed quote has swallowed the next row.
 fn looks_like_row(line: &str, header: &CsvHeader) -> bool {
     header.cells.len() > 1 && line.split(char::from(header.separator)).count() == header.cells.len()
 }

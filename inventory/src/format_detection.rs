@@ -74,7 +74,8 @@ fn detect_yaml_or_clustershell(text: &str, lines: &[&str]) -> Option<DetectedInv
         if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
             return Some(DetectedInventoryFormat::Certain(InventoryFormat::ClusterShell));
         }
-        // `n1: 10.0.0.1` is a device with its address rather than a group.
+        // If every value is an IP address, as in `n1: 10.0.0.1`, the lines map devices to addresses
+        // and are not ClusterShell groups.
         if flat.iter().all(|(_, nodes)| is_ip(nodes)) {
             return Some(DetectedInventoryFormat::Unknown);
         }
@@ -103,7 +104,8 @@ fn detect_yaml_or_clustershell(text: &str, lines: &[&str]) -> Option<DetectedInv
 }
 
 fn starts_with_ip_address(line: &str) -> bool {
-    // A link-local address has its zone after a `%`.
+    // Also split at `%`, which precedes the zone in an IPv6 link-local address such as
+    // `fe80::1%eth0`.
     line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
 }
 
@@ -155,8 +157,9 @@ fn has_address_column(rows: &[Vec<&str>]) -> bool {
 }
 
 fn detect_pdsh_or_genders(lines: &[Vec<&str>]) -> DetectedInventoryFormat {
-    // The second word counts as an attribute only if its name prefix differs from that of the first
-    // word. For example, `n1 n2` lists two hosts.
+    // A genders line has a host list followed by attributes, but `n1 n2` lists two hosts. The
+    // second word therefore counts as an attribute only if the two words differ before their first
+    // digit or `[`.
     let has_attributes = |words: &Vec<&str>| match words[..] {
         [hosts, attributes] => {
             !hosts.ends_with(',') && host_name_prefix(hosts) != host_name_prefix(attributes)

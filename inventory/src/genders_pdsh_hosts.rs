@@ -57,7 +57,8 @@ pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> Inve
         }
     };
     let names = builder.expand_host_list(list)?;
-    // Estimate the size as JSON. Quotes add at least two bytes to a bare attribute, and four to a
+    // Estimate the size that these attributes will take as JSON in the configuration, to reject an
+    // oversized line early. Quotes add at least two bytes to a bare attribute, and four to a
     // `label=value` pair.
     let quotes = 2 * attributes.split(',').count() + 2 * attributes.matches('=').count();
     builder.check_fits_in_config(names.len() * (attributes.len() + quotes))?;

@@ -45,7 +45,7 @@ pub enum InventoryFormat {
     Pdsh,
     /// `slurm.conf`.
     Slurm,
-    /// Tiebeam's own fields by device, as YAML or JSON.
+    /// Tiebeam's native format: a YAML or JSON map from each device's name to its fields.
     Yaml,
 }
 

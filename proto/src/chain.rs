@@ -100,8 +100,9 @@ pub const LINES_NAME: &str = "chain.jsonl";
 pub struct ChainLine {
     /// The record's number.
     pub index: u64,
-    /// `read`, `modify` or `act` (an action on nodes or devices) for a job record, otherwise
-    /// `addendum` or `audit`.
+    /// The type of the record. For a job it is `read`, `modify` or `act` (an action on nodes or
+    /// devices). Otherwise it is `addendum`, `audit`, `tree` (a full copy of the configuration) or
+    /// `unknown`.
     pub kind: String,
     /// The job id, for a job record or an addendum.
     pub job: Option<String>,

@@ -19,7 +19,8 @@ const SECTIONS: [&str; 7] =
 /// The contents of a job file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobFile {
-    /// The record without its link and addenda, as the chain hashed it.
+    /// The job's record in the form that the hash chain covers, that is, without the file's `chain`
+    /// and `addenda` keys.
     pub record: Value,
     /// Facts that were added after the job's record was final. Each addendum is a separate record
     /// in the hash chain.
@@ -42,8 +43,8 @@ pub enum JobFileError {
     Shape(&'static str),
 }
 
-/// The section of a record that is being written. It decides the order of keys, and which strings
-/// may be times.
+/// The section of a record that is being written as YAML. The section determines the order of keys,
+/// and whether timestamps may be written without quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JobFileSection {
     Top,
@@ -57,7 +58,8 @@ enum JobFileSection {
     Nodes,
     Chain,
     Addenda,
-    /// Data from the user or the configuration. Keys sort by bytes, and no string is a time.
+    /// Data that comes from the user or the configuration. Its keys are written in byte order, and
+    /// strings that look like timestamps are quoted.
     Foreign,
 }
 

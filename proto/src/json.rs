@@ -114,8 +114,9 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
     })
 }
 
-/// Deserializes a value literally. `serde_json`'s own visitor parses the string under its private
-/// `RawValue` key as JSON.
+/// Builds a `Value` without treating any key as special. The visitor of `serde_json` is unsuitable
+/// for untrusted input: if an object has the library's private `RawValue` marker as its key, that
+/// visitor parses the string under the key as JSON, which bypasses the limits.
 struct VerbatimJsonVisitor;
 
 impl<'de> DeserializeSeed<'de> for VerbatimJsonVisitor {

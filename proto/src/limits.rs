@@ -7,9 +7,9 @@ use std::time::Duration;
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum nesting depth of JSON containers or XML values. ConfD's clients send at most 5 levels.
 pub const NESTING_MAX: usize = 64;
-/// Maximum weight of the values in one JSON body, where an object counts 4 and any other value 1. A
-/// value takes 32 bytes in memory and an object 600, so this limits 1 MiB of brackets to 20 MiB of
-/// memory instead of 80.
+/// Maximum number of values in one JSON body, where an object counts as 4 values. A parsed value
+/// takes 32 bytes of memory and an object 600. Without this limit, a body of 1 MiB of tiny objects
+/// would take 80 MiB of memory, and with it at most 20 MiB.
 pub const VALUES_MAX: usize = 128 << 10;
 /// Maximum number of calls in a JSON-RPC batch or a `system.multicall`.
 pub const BATCH_MAX: usize = 100;
@@ -58,15 +58,17 @@ pub const EVENTS_MAX: usize = 100_000;
 /// Maximum bytes of one configuration value, maximum bytes of the tree, and maximum depth of the
 /// tree.
 pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 4 << 20, 32);
-/// Maximum bytes of the reason for a device hold (reservation). The limit is small because each
-/// held device's entry has a copy.
+/// Maximum length in bytes of the reason that is given for a device hold (reservation). The limit
+/// is small because the reason is stored once for each held device.
 pub const HOLD_WHY_BYTES_MAX: usize = 200;
 /// Bytes by which device holds (reservations), cluster members and logins may exceed the
 /// configuration's size limit. This suffices for a hold on every device.
 pub const CONFIG_RESERVE_BYTES: usize = 4 << 20;
-/// Bytes of the path of any value in a new change. A diff repeats the path for each value.
+/// Maximum length in bytes of the path of any value in a new config change. The limit bounds the
+/// size of a diff, which repeats the full path for each value.
 pub const VALUE_PATH_BYTES_MAX: usize = 4096;
-/// Requests and responses up to this estimated memory size are exempt from the byte limits.
+/// Requests and responses up to this estimated memory size count as small. The per-user and
+/// per-node limits on memory use apply only to larger ones.
 pub const SMALL_CALL_BYTES: usize = 16 << 10;
 /// Maximum estimated memory size of the large requests and responses in flight on a node, per user
 /// and for all users.

@@ -1,10 +1,10 @@
 //! Placeholders such as `{site}` in a program's arguments.
 
-/// Replaces each `{KEY}` for which `value_of` has an answer. Other braces are left alone, because
-/// the arguments of awk contain them. A value is never searched for placeholders itself.
+/// Replaces each `{KEY}` for which `value_of` returns a value. Other braces are left unchanged,
+/// because arguments such as awk scripts contain them. Substituted values are not expanded again.
 ///
 /// # Errors
-/// The first error of `value_of`.
+/// The first error that `value_of` returns.
 pub fn expand<E>(
     template: &str,
     mut value_of: impl FnMut(&str) -> Option<Result<String, E>>,
@@ -25,7 +25,8 @@ pub fn mentions(template: &str, key: &str) -> bool {
     template.contains(&format!("{{{key}}}"))
 }
 
-/// Whether a value has turned the argument into an option of the program.
+/// Whether a substituted value makes the argument start with `-`, so that the program would take
+/// the argument for an option.
 pub fn injects_option(template: &str, expanded: &str) -> bool {
     expanded.starts_with('-') && template.starts_with('{')
 }

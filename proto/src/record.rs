@@ -22,7 +22,7 @@ pub const FORMAT: u32 = 1;
 pub enum Record {
     /// A job that reached its last stage.
     Job(Box<JobRecord>),
-    /// A login, a denial, a change of rights, a read by an auditor.
+    /// An audit record about access, such as a login, a denied call or a read by an auditor.
     Audit(AuditRecord),
     /// An event that happened outside any job.
     Event(EventRecord),
@@ -156,8 +156,9 @@ pub struct CommandRecord {
     pub output_sha256: Option<String>,
     /// `ok`, `failed`, `timeout`, `cancelled`, `refused`, `indeterminate`, or `open`.
     pub result: String,
-    /// Random bytes in hex. If present, the record's digest covers the output separately
-    /// ([`crate::proof`]), so that the output can be erased.
+    /// A random salt in hex. If it is present, the output is hashed separately with this salt, and
+    /// the record's digest covers only that hash ([`crate::proof`]). The output can then be erased
+    /// without changing the record's digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
     /// Start, by the node's clock.
@@ -319,9 +320,9 @@ pub struct AuditRecord {
     /// The last raft index that the reporting node had applied at the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// `login`, `login_failed`, `denied`, `auditor_read`, `secret_read`, or `suppressed`. A change
-    /// of rights has
-    /// no audit record, because the job that made it is recorded.
+    /// The type of access: `login`, `login_failed`, `denied`, `auditor_read`, `secret_read` or
+    /// `suppressed`. A change of rights has no audit record, because the job that made it is
+    /// recorded.
     pub audit: String,
     /// The node that observed the access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -345,12 +346,13 @@ pub struct AuditRecord {
     pub source: Option<String>,
     /// The time of the first occurrence.
     pub time: Time,
-    /// The user. Absent if the record only reports a total count.
+    /// The user who attempted the access. It is absent if the record only reports a total count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
 
-/// An event without a job: a new master, a node that stopped, a hand edit.
+/// The record of an event that belongs to no job, such as a new master, a node that stopped, or a
+/// manual edit of `cluster.yaml`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord {
     /// For an event that a node observed locally, the last raft index that the node had applied at

@@ -1,15 +1,18 @@
-//! The steps of a template's rollout on a node, and the node's report.
+//! The steps by which a config file template is rolled out to a node, and the node's report on each
+//! step.
 
 use serde::{Deserialize, Serialize};
 
-/// A node's part in a rollout.
+/// A step that a node performs in the rollout of a config file template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum RolloutStep {
-    /// Renders the files, and checks the node's settings and drift. It writes nothing.
+    /// Renders the template's files without writing them. Also checks the node's settings, and
+    /// whether the installed files were changed locally (drift).
     Prepare,
-    /// The same, with the diff in the report.
+    /// Like `Prepare`, but the report also contains the diff between the installed and the rendered
+    /// files.
     Diff,
     /// Writes the files, and runs the commands. A failure restores the old files.
     Install,
@@ -17,27 +20,32 @@ pub enum RolloutStep {
     Restore,
 }
 
-/// The end of a step on a node.
+/// The result of one rollout step on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RolloutReport {
-    /// Whether the files differed, or a reload was due.
+    /// Whether the rendered files differed from the installed ones, or the template's reload
+    /// command still had to run.
     pub is_changed: bool,
-    /// Whether the node needs the step `Install`, if only to note that the files are its own.
+    /// Whether the node must run the step `Install`. This can be true even if no file changes,
+    /// because the step also records that the template manages the files.
     pub needs_install: bool,
-    /// A unified diff of the files that everybody may read.
+    /// A unified diff between the installed and the rendered files. It covers only world-readable
+    /// files.
     pub diff: String,
-    /// The reason why the step has failed. It has no value of the configuration.
+    /// The reason why the step failed. The message never quotes a configuration value.
     pub error: Option<String>,
 }
 
-/// In a step's log, the line before a command's output is this and the command's key.
+/// The prefix of the heading line that precedes each command's output in a rollout step's log. The
+/// command's key follows the prefix.
 pub const HEADING_PREFIX: &str = "-- ";
 
 impl RolloutReport {
-    /// The start of what the command that `error` names has printed, as one line. The node has
-    /// replaced the secrets in the log, so the report itself does not have this text.
+    /// Returns the start of the failed command's output, as one line. `error` names the command,
+    /// and the output is taken from the step's `log`. The report does not carry the output itself,
+    /// because secrets are redacted only in the log.
     pub fn output_of_failed_command(&self, log: &str) -> Option<String> {
         let (command, _) = self.error.as_ref()?.strip_prefix('`')?.split_once('`')?;
         let (_, rest) = log.split_once(&format!("{HEADING_PREFIX}{command}\n"))?;

@@ -26,7 +26,8 @@ use tiebeam_proto::nearest::nearest;
 
 /// Parses the arguments, runs the command and returns the exit status.
 pub fn main() -> ExitCode {
-    // Installing a second provider would make rustls panic, so an existing one is kept.
+    // Install rustls's default crypto provider. The call fails only if one is installed already, so
+    // the error is ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let root = commands::root_command();
     let arguments = match normalise_argv::normalise_arguments(std::env::args_os(), &root) {
@@ -48,7 +49,8 @@ pub fn main() -> ExitCode {
     let options = global_options::GlobalCliOptions::from_matches(&matches);
     let json = options.json || options.output == Some(list_formats::CliOutputFormat::Json);
     let mut screen = OutputSettings::for_stdout(json);
-    // These commands print a job's output, and apply `--output` themselves.
+    // Apply `--output` here, except for `exec`, `result` and `follow`. Those commands format a
+    // job's output themselves.
     if !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow")) {
         screen = screen.with_format(options.output);
     }

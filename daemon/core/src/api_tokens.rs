@@ -1,7 +1,8 @@
-//! API tokens: long-lived logins for programs. State has only their hashes.
+//! API tokens: long-lived credentials for programs. The replicated state stores only their hashes.
 //!
-//! Unlike the token of a login, an API token does not depend on the cluster key or on the user's
-//! password. So it survives the removal of a node.
+//! Unlike a session token from `user_login`, an API token does not depend on the cluster key or on
+//! the user's password. It therefore stays valid when the removal of a node rotates the cluster
+//! key.
 
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::replicated_state::State;
@@ -27,15 +28,16 @@ pub struct ApiToken {
     /// The hex SHA-256 of the secret part.
     pub hash: String,
     pub created: Time,
-    /// The expiry in cluster time. In a plan it is the token's lifetime.
+    /// The expiry, in microseconds of cluster time. In a job's proposed write, which is not applied
+    /// yet, this field holds the token's lifetime instead.
     pub expires_us: Option<u64>,
     /// The expiry by the wall clock.
     pub until: Option<Time>,
-    /// The last use, to the hour.
+    /// The time of the token's last use. It is updated at most once an hour.
     pub last_used: Option<Time>,
 }
 
-/// Notes that somebody has logged in with a token.
+/// The proposal that updates an API token's `last_used` time after a login with that token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ApiTokenUsedProposal {
     pub id: String,
@@ -53,12 +55,14 @@ impl ApiToken {
         self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
 
-    /// Whether a use at this time is worth a log entry.
+    /// Whether a use of the token at `now` should be written to the raft log. That is so if the
+    /// token is unused, or its last recorded use is at least an hour away from `now`.
     pub fn is_last_used_outdated(&self, now: Time) -> bool {
         self.last_used.is_none_or(|last| now.0.abs_diff(last.0) >= USE_INTERVAL_US.unsigned_abs())
     }
 
-    /// Whether the token is in use and ends within 14 days. One that was made for less is meant to.
+    /// Whether the token has been used and expires within 14 days. A token whose whole lifetime is
+    /// at most 14 days never counts, because it is meant to be short-lived.
     pub fn expires_soon(&self, now: Time) -> bool {
         let Some(until) = self.until.filter(|_| self.last_used.is_some()) else { return false };
         until.0.saturating_sub(self.created.0) > EXPIRY_WARNING_US

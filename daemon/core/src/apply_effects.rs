@@ -112,7 +112,7 @@ impl Event {
         value
     }
 
-    /// The user whom the event is about.
+    /// The user who started the event's job, or an empty string if the event has no job.
     pub fn user(&self) -> &str {
         match &self.body {
             ClusterEventBody::Stage { user, .. }
@@ -148,7 +148,8 @@ pub enum ApplyResult {
         /// The record, if the job ended.
         record: Option<Arc<JobRecord>>,
     },
-    /// A configuration path that the job read has changed since, so nothing was stored.
+    /// The entry was based on outdated state, such as a configuration path that changed after the
+    /// job read it. Its change was not made.
     Stale,
     /// A call with the same request id has already created a job.
     Existing {
@@ -157,6 +158,6 @@ pub enum ApplyResult {
     },
     /// The entry was refused with this error, and nothing was stored.
     Refused(RpcError),
-    /// Whether a job could be stopped: `cancelled`, `stopping` or `too_late`.
+    /// The result of a cancellation: `cancelled`, `stopping` or `too_late`.
     Cancel(&'static str),
 }

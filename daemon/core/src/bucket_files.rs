@@ -15,7 +15,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 pub const SECTION: &str = "buckets";
-/// The built-in bucket for the archives of plug-ins. It has no entry and no passwords.
+/// The built-in bucket for the archives of plug-ins. It has no configuration entry and no
+/// passwords.
 pub const PLUGIN_BUCKET: &str = "plugins";
 /// The group that manages buckets, beside the administrators.
 pub const GROUP: &str = "exabfsadm";
@@ -26,10 +27,11 @@ pub const FILES_MAX: usize = 100_000;
 pub const FILE_BYTES_MAX: u64 = 16 << 30;
 const BUCKET_NAME_BYTES_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 1024;
-/// The limit of a name on Linux's file systems.
+/// The maximum length of one path segment, which is the file name limit of Linux file systems.
 const SEGMENT_BYTES_MAX: usize = 255;
 
-/// A job by a bucket's login `w` has the user `bucket:NAME`. No account's name has a colon.
+/// The prefix of the user name `bucket:NAME`, under which jobs run for a client that logged in with
+/// a bucket's write password. It cannot collide with a real user, because user names have no colon.
 const LOGIN_PREFIX: &str = "bucket:";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,8 +79,10 @@ pub enum BucketUploadError {
     TooManyFiles,
 }
 
+/// Checks that a bucket's name is valid.
+///
 /// # Errors
-/// The rule for names.
+/// The name is invalid. The message states the naming rule.
 pub fn check_bucket_name(name: &str) -> Result<(), &'static str> {
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.len() <= BUCKET_NAME_BYTES_MAX
@@ -111,12 +115,12 @@ pub fn bucket_of(path: &str) -> &str {
     path.split_once('/').map_or(path, |(bucket, _)| bucket)
 }
 
-/// The user name under which a bucket's logins appear in the history.
+/// The user name that the history shows for a client that logged in with this bucket's password.
 pub fn history_user_for_bucket(bucket: &str) -> String {
     format!("{LOGIN_PREFIX}{bucket}")
 }
 
-/// The inverse of [`login_user`].
+/// Returns the bucket's name if `user` has the form `bucket:NAME`.
 pub fn bucket_of_history_user(user: &str) -> Option<&str> {
     user.strip_prefix(LOGIN_PREFIX)
 }
@@ -143,7 +147,8 @@ pub fn changed_paths(old: &BucketFiles, new: &BucketFiles) -> Vec<Arc<str>> {
     old.diff(new).map(path).collect()
 }
 
-/// The buckets that have an entry, by name.
+/// The name and entry of each bucket in the configuration. The built-in bucket for plug-ins is not
+/// included.
 pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<ConfigNode>)> {
     let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
     let entries = section.into_iter().flat_map(|section| section.iter());
@@ -161,7 +166,8 @@ impl State {
         entry.and_then(|entry| entry.leaf_child_value("public")) == Some(&Value::Bool(true))
     }
 
-    /// The revision of the password of the login `w`. `None` if that login is off.
+    /// The config revision at which the bucket's write password was set, or `None` if the bucket
+    /// has no write password.
     pub(crate) fn bucket_write_password_revision(&self, bucket: &str) -> Option<u64> {
         let password = self.config.get_by_segments(&[SECTION, bucket, WRITE_PASSWORD_KEY]);
         password.map(|password| password.revision())

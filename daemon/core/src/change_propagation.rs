@@ -23,8 +23,8 @@ pub struct ConfigPropagationStatus {
 }
 
 impl State {
-    /// Splits the members into those that have applied the change at `index` and those that have
-    /// not. A member counts only if it had joined by `index` and has a snapshot. The parameter
+    /// Splits the members into those that have applied the change at log index `index` and those
+    /// that have not. Members that were added after `index`, or are still joining, are left out.
     /// `own` is the master's node id. The master always counts as applied, because it reports only
     /// changes that it has applied.
     pub fn change_propagation_status(

@@ -15,12 +15,12 @@ pub enum NodeClockOrConfigEditNotice {
         node: u32,
         /// The clock's offset in seconds; `None` if the clock agrees again.
         off_s: Option<i64>,
-        /// Whether the node's clock is correct without any offset. If so, the offset that the job
-        /// `clock_accept` stored is cleared.
+        /// Whether the node's clock agrees with the cluster even without an offset that an
+        /// administrator accepted with `clock_accept`. If so, that accepted offset is cleared.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         right: bool,
     },
-    /// The published configuration was edited by hand.
+    /// The node's copy of the configuration, `config/cluster.yaml`, was edited by hand.
     HandEdit {
         node: u32,
         /// The revision that the file held before the edit.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt;
 
-/// Longest path in bytes: deep enough for 32 names of ordinary length.
+/// The maximum length of a path in bytes. It allows for 32 segments of ordinary length.
 pub const PATH_BYTES_MAX: usize = 1024;
 
 /// A forbidden key. `serde_json` parses an object with this first key as embedded raw JSON, so a

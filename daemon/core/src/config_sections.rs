@@ -12,8 +12,8 @@ pub struct ConfigSectionSpec {
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
     pub since_level: u32,
-    /// The jobs that change the section, as a phrase that an error hint inserts after the word
-    /// "use".
+    /// The jobs that change the section, as text for an error hint of the form "use group_create or
+    /// group_delete".
     pub changed_by: Option<&'static str>,
     /// The rule for `config_rollback` and `config_undo`.
     pub rollback: ConfigRollbackRule,

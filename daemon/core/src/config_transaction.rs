@@ -113,7 +113,8 @@ impl ConfigTransaction {
         self.writes.push(write);
     }
 
-    /// Registers a secret in the job's output that can be derived again later.
+    /// Registers the inputs from which a secret in the job's output can be derived again, so that
+    /// the secret itself need not be stored.
     pub fn add_derived_secret(&mut self, derived: DerivedSecretRef) {
         self.derived.push(derived);
     }
@@ -128,7 +129,8 @@ impl ConfigTransaction {
         tree_diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
     }
 
-    /// Runs apply's validation in advance: the schema and the rules that span sections.
+    /// Validates the writes before they are proposed, with the checks that the state machine runs
+    /// again later: the schema and the rules that span sections.
     pub fn validate_writes(&self) -> Result<(), ConfigViolation> {
         if self.writes.is_empty() {
             return Ok(());

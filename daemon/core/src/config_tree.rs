@@ -51,7 +51,7 @@ pub enum ConfigNode {
 /// A leaf of the configuration tree: any value other than a map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigLeaf {
-    /// The value; a sealed secret keeps its `{"$sealed": …}` form here.
+    /// The value. An encrypted (sealed) secret is stored here in its `{"$sealed": …}` form.
     pub value: Value,
     /// The revision that wrote the value.
     pub revision: u64,
@@ -120,7 +120,7 @@ impl ConfigNode {
         }
     }
 
-    /// The value as users see it: sealed secrets as `{"secret": digest}`.
+    /// The value as users see it, with each encrypted secret replaced by `{"secret": digest}`.
     pub fn to_redacted_value(&self) -> Value {
         match self {
             ConfigNode::Leaf(leaf) => redact(&leaf.value),
@@ -132,7 +132,8 @@ impl ConfigNode {
         }
     }
 
-    /// The value with sealed secrets as they are stored.
+    /// The value with its encrypted (sealed) secrets in their stored form, including the
+    /// ciphertext.
     pub fn to_sealed_value(&self) -> Value {
         match self {
             ConfigNode::Leaf(leaf) => leaf.value.clone(),
@@ -163,7 +164,7 @@ impl ConfigNode {
     }
 }
 
-/// The digest of a sealed secret, if `value` is one.
+/// The secret's digest, if `value` is an encrypted (sealed) secret.
 pub fn sealed_digest(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get(SEALED)?.as_array()?.get(1)?.as_str()
@@ -175,7 +176,8 @@ pub fn sealed_ciphertext(value: &Value) -> Option<&str> {
     object.get(SEALED)?.as_array()?.first()?.as_str()
 }
 
-/// The stored form of a sealed secret.
+/// Builds the JSON form in which an encrypted (sealed) secret is stored, from its ciphertext and
+/// its digest.
 pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
     json!({ SEALED: [text, digest] })
 }
@@ -533,7 +535,8 @@ fn build_node(
     old: Option<&Arc<ConfigNode>>,
     revision: u64,
 ) -> Result<Arc<ConfigNode>, ConfigTreeError> {
-    // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
+    // Count the nesting inside a list towards the depth limit, although a list is a leaf. The JSON
+    // parser could not read back a snapshot that is nested too deeply.
     let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
         return Err(ConfigTreeError::TooDeep(at.clone()));

@@ -164,10 +164,11 @@ fn check_user(
     Ok(())
 }
 
-/// Users who can administer by logging in: enabled, in `exaadm`, with a password.
+/// The users who can log in as administrators: they are enabled, are in the group `exaadm`, and
+/// have a password.
 ///
-/// `root` gets no special treatment. Without a password it is usable only as uid 0 on a node, which
-/// does not give an operator a way to log in.
+/// `root` counts only if it meets the same conditions. Without a password, it can be used only by
+/// uid 0 on a node, so it gives no remote access.
 pub fn admins_able_to_log_in(
     tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
@@ -262,8 +263,8 @@ fn invalid_schema_error(
     move |_| violation(at, "its schema is not a valid JSON Schema")
 }
 
-/// Checks one value against one schema. Sealed secrets appear as `{"secret": …}`, so a schema
-/// that marks a path as secret is relaxed there before it is compiled.
+/// Validates a value against a schema. Subschemas that are marked as secret accept any value here,
+/// because the value holds only the placeholder `{"secret": …}` in place of each encrypted secret.
 pub fn check_against_schema(
     at: &ConfigPath,
     schema: &Value,
@@ -279,8 +280,8 @@ pub fn check_against_schema(
     }
 }
 
-/// Validates a secret for the path `place` against the schemas that mark that path as secret. Call
-/// this before sealing, because not even apply can validate a sealed secret.
+/// Validates a plaintext secret for the path `place` against the schemas that mark that path as
+/// secret. Call this before encrypting the secret, because nothing can validate it afterwards.
 pub fn check_secret(
     tree: &ConfigTree,
     place: &ConfigPath,

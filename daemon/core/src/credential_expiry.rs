@@ -48,9 +48,9 @@ impl State {
         self.trusts_wall_clock().then_some(until)
     }
 
-    /// Whether the wall clock may be used when log entries are applied. It is not used while any
-    /// node's clock is suspected to be wrong. Wall-clock expiry is then checked only when a call is
-    /// admitted, where the voters' clocks are compared.
+    /// Whether the state machine may use the wall clock for expiry checks. It may not while any
+    /// node's clock is suspected to be wrong. Wall-clock expiry is then checked only at call
+    /// admission, which compares the voters' clocks first.
     fn trusts_wall_clock(&self) -> bool {
         let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
         self.feature_level >= feature_level::ACCOUNTS && !is_suspect

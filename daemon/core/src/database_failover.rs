@@ -24,16 +24,19 @@ pub struct WalPosition {
     pub lsn: u64,
 }
 
-/// The instances whose reports decide an election.
+/// The database instances that must report their WAL positions before a new primary is elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FailoverElectionRule {
-    /// The report of `last`, or the reports of all of a `quorum` that is not empty.
+    /// The election needs the WAL position of the most recent primary (`last`), or those of all
+    /// standbys in a non-empty `quorum`.
     #[default]
     Usual,
-    /// The reports of all instances, because State may be older than their data.
+    /// The election needs the WAL positions of all instances. This is used if the replicated state
+    /// may be older than the instances' data.
     All,
-    /// The reports that arrive in time. Acknowledged commits may be lost.
+    /// The election uses whichever WAL positions are reported in time. Acknowledged commits may be
+    /// lost.
     Any,
 }
 
@@ -49,33 +52,41 @@ pub struct RequestedSwitchover {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DatabaseFailoverState {
-    /// The number of the last election, and the timeline of its winner.
+    /// The number of the most recent election. It is also the PostgreSQL timeline on which the
+    /// elected primary writes.
     pub epoch: u32,
-    /// The winner of this epoch. `None` during the election.
+    /// The node that was elected primary in this epoch, or `None` while the election runs.
     pub primary: Option<u32>,
-    /// The newest winner.
+    /// The node that was most recently elected primary. Unlike `primary`, it stays set during an
+    /// election.
     pub last: u32,
-    /// The epoch that `last` won.
+    /// The epoch in which the node `last` was elected primary.
     pub won_epoch: u32,
-    /// The winner's report, at which its timeline forks.
+    /// The WAL position that the primary reported in its election. Its new timeline branches off
+    /// there.
     pub fork: WalPosition,
-    /// The node that wins a tie.
+    /// The node to elect if several instances report the same highest WAL position.
     pub prefer: Option<u32>,
     pub needs: FailoverElectionRule,
     /// The standbys that commits wait for. Any one of them is enough.
     pub synchronous: BTreeSet<u32>,
-    /// Rises with each step that sets `synchronous`.
+    /// The version of the `synchronous` set. It increases whenever a step sets it, so that steps
+    /// based on an older set are refused.
     pub generation: u64,
-    /// The standbys that together have every acknowledged commit. If empty, only `last` has them.
+    /// The standbys that together have every acknowledged commit. If the set is empty, only the
+    /// most recent primary (`last`) is known to have them all.
     pub quorum: BTreeSet<u32>,
-    /// Whether this epoch was confirmed, so that the primary may take writes.
+    /// Whether the primary may accept writes. It is set once the synchronous standbys of this epoch
+    /// are confirmed to have every commit.
     pub writable: bool,
-    /// Identifies this history of the data, usually by the log index at which it began.
-    /// Data of another base is obsolete.
+    /// Identifies the current lineage of the database's data, usually by the raft log index at
+    /// which it began. A reset or a forced election starts a new lineage, and makes the data of
+    /// older lineages obsolete.
     pub base: u64,
     /// The job that last created an empty data directory.
     pub seed: String,
-    /// Set by a recovery or restore of the cluster. Agents change nothing until the next election.
+    /// Whether the database is on hold after a recovery or restore of the cluster. The nodes'
+    /// database agents then change nothing until the next election.
     pub held: bool,
     /// The last primary that took writes.
     pub previous: Option<u32>,
@@ -94,16 +105,20 @@ pub struct DatabaseFailoverState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DatabaseFailoverStep {
-    /// Begins an election in an epoch above both the current one and `above`.
+    /// Begins the election of a primary. The new epoch is greater than both the current epoch and
+    /// the field `above`.
     Elect { prefer: Option<u32>, needs: FailoverElectionRule, above: u32, why: String },
-    /// Ends the election with these reports, by node. A new base is above `highest_base`.
+    /// Ends the election, and chooses the primary from the WAL positions that the nodes reported.
+    /// If a forced election starts a new data lineage, its `base` is greater than `highest_base`.
     Elected { reports: BTreeMap<u32, WalPosition>, highest_base: u64 },
-    /// Replaces the synchronous standbys of `generation`.
+    /// Replaces the set of synchronous standbys, if that set still has the version `generation`.
     Synchronous { generation: u64, set: BTreeSet<u32> },
-    /// The synchronous standbys of `generation` have every commit, and later commits wait for them.
+    /// Confirms that the synchronous standbys in the set with version `generation` have every
+    /// commit, and that later commits wait for them.
     Confirmed { generation: u64 },
-    /// Requests the restart with this number. A primary that stops is followed by an election, so
-    /// its restart is a switchover.
+    /// Requests a restart of the instance on `node`. `number` must be that node's next restart
+    /// number, so that a repeated step is refused. Restarting the primary causes a switchover,
+    /// because stopping it triggers an election.
     Restart { node: u32, number: u64, prefer: Option<u32>, why: String },
     /// A job has created an empty data directory on `node`. All other data is obsolete.
     Seeded { node: u32, timeline: u32, job: String },
@@ -145,7 +160,8 @@ impl DatabaseFailoverState {
         }
     }
 
-    /// The state after a reset, in which `node` has the only data of a new history.
+    /// The state after the database's data was reset or replaced. `node` becomes the primary, and
+    /// the data of all other instances is obsolete.
     pub fn after_data_reset(&self, node: u32, timeline: u32, job: &str, index: u64) -> Self {
         let base = index.max(self.base.saturating_add(1));
         let seeded =
@@ -159,7 +175,8 @@ impl DatabaseFailoverState {
         }
     }
 
-    /// Whether `last` got its role with a new data directory, and not by a report.
+    /// Whether the most recent primary (`last`) became primary because a job created its data
+    /// directory, rather than through an election.
     pub fn is_primary_freshly_initialized(&self) -> bool {
         self.fork.lsn == 0
     }
@@ -169,12 +186,13 @@ impl DatabaseFailoverState {
         self.restarts.get(&node).copied().unwrap_or(0)
     }
 
-    /// Whether the reports of these nodes decide a usual election.
+    /// Whether enough nodes have reported their WAL positions to elect a primary without losing
+    /// commits. That takes the most recent primary, or all standbys in `quorum`.
     pub fn has_enough_election_reports(&self, has_reported: impl Fn(u32) -> bool) -> bool {
         has_reported(self.last) || self.has_whole_quorum_reported(&has_reported)
     }
 
-    /// Whether `quorum` is not empty and all of it has reported.
+    /// Whether `quorum` is not empty and every standby in it has reported its WAL position.
     pub fn has_whole_quorum_reported(&self, has_reported: impl Fn(u32) -> bool) -> bool {
         !self.quorum.is_empty() && self.quorum.iter().all(|node| has_reported(*node))
     }
@@ -201,7 +219,9 @@ impl DatabaseFailoverState {
                 self.why.clone_from(why);
             }
             DatabaseFailoverStep::Elected { reports, highest_base } if is_electing => {
-                // Log indexes repeat if the same backup of the cluster is restored twice.
+                // The log index alone is not a unique id for a new data lineage, because indexes
+                // repeat if the same cluster backup is restored twice. So also stay above the
+                // highest id that an instance reported.
                 let new_base = index.max(highest_base.saturating_add(1));
                 return self.elect_primary(reports, new_base);
             }
@@ -253,8 +273,9 @@ impl DatabaseFailoverState {
             }
         }
         if !is_usual {
-            // Timelines cannot identify the losers' data, because an absent instance may have a
-            // higher timeline than the winner.
+            // After a forced election, start a new data lineage to mark the other instances' data
+            // as obsolete. Comparing timelines would not be enough, because an instance that did
+            // not report may have a higher timeline than the new primary.
             self.base = new_base;
         }
         self.primary = Some(winner);

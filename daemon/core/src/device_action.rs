@@ -21,8 +21,8 @@ const RISK_WINDOW_US: u64 = 900_000_000;
 /// The result of an expired device request. Its effect is unknown, but nothing further is sent to
 /// the device.
 pub const EXPIRED: &str = "expired";
-/// The key under which a job records the name of the advice rule that recommended its device
-/// action.
+/// The key of the memoized job value that names the advice rule, if such a rule recommended the
+/// job's device action.
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +32,8 @@ pub struct JobPermitScope {
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
     /// actions to its child jobs.
     pub aim: Option<ActionOnDevice>,
-    /// The id of the permit against which an earlier child job of the same parent has already
-    /// counted a use for this device.
+    /// The id of the permit that an earlier sibling job already used for this device. If it is set,
+    /// this job does not consume another use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
 }
@@ -45,7 +45,8 @@ pub struct ActionOnDevice {
     pub device: String,
     /// The action, such as `reboot`, `off` or the name of a program.
     pub verb: String,
-    /// Whether the action counts towards the `per_day` limit.
+    /// Whether the action restarts the device, and so counts towards its daily restart limit
+    /// (`per_day`).
     pub restarts: bool,
     /// The cluster node that the device action may take down.
     pub member: Option<u32>,
@@ -135,8 +136,9 @@ impl State {
         self.acts.get(device).map_or(&[], Vec::as_slice)
     }
 
-    /// The reason why no action on this device may start now. Actions do not queue, because a
-    /// second power cycle would follow the first.
+    /// The reason why no action on this device may start now. An action on a busy device is
+    /// declined rather than queued, because two requests for a power cycle would otherwise restart
+    /// the device twice.
     pub fn device_busy_reason(&self, device: &str) -> Option<String> {
         let lock = device_action_lock(device);
         let is_live = |job: &Job| !job.has_ended() && !self.deferred.contains(&job.sequence);

@@ -24,7 +24,8 @@ pub struct Permit {
     pub may: Vec<String>,
     /// Selectors of devices.
     pub devices: Vec<String>,
-    /// Paths below `app`. A permit has either these or `devices`.
+    /// The configuration paths below `app` that the permit covers. A permit lists either paths or
+    /// devices, never both.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
     /// Whether the holder may read the secrets at those paths.

@@ -13,7 +13,7 @@ pub const SECTION: &str = "feeds";
 pub struct AdvanceFeedCursorProposal {
     /// The feed's name.
     pub feed: String,
-    /// The feed has delivered every record up to this number.
+    /// The index of the last history record that the feed has delivered.
     pub cursor: u64,
 }
 

@@ -214,7 +214,8 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
     }
 }
 
-/// Refuses the kwargs that a member at this feature level could misread.
+/// Refuses the call options that the cluster's feature level does not support yet, because a node
+/// with an older version could misinterpret them.
 pub fn check_options_fit_feature_level(
     declaration: &JobDeclaration,
     kwargs: &JobCallOptions,
@@ -226,7 +227,9 @@ pub fn check_options_fit_feature_level(
     if level >= feature_level::CHANGE_CONTROL {
         return Ok(());
     }
-    // An older master would run the job for real. It previews only jobs on devices and firmware.
+    // Refuse a dry run of an action job unless older versions can preview that job, which they can
+    // only for device and firmware jobs. A master with an older version would run any other action
+    // for real.
     let had_preview = declaration.has_preview && declaration.since_level < feature_level::DATABASES;
     if kwargs.dry_run && declaration.kind == Kind::Act && !had_preview {
         let message = format!("{} has no dry run", declaration.name);

@@ -1,7 +1,7 @@
 //! A job's declaration: the one source of its help, schema, rights, locks and secrets.
 //!
-//! A declaration is static, and apply never reads it. Values that depend on it are computed at
-//! submission and stored in the log entry.
+//! A declaration is static, and the raft state machine never reads it. Values that depend on it are
+//! computed at submission and stored in the log entry.
 
 use crate::device_action::JobPermitScope;
 use crate::job_targets::JobTargets;
@@ -98,7 +98,7 @@ impl ParamType {
     }
 }
 
-/// The extent to which a record hides a parameter.
+/// The way in which a job's history record redacts a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobParamRedaction {
     /// The record shows the value.
@@ -121,7 +121,7 @@ pub struct Param {
     pub substitutes: &'static [&'static str],
     /// The help text.
     pub about: &'static str,
-    /// JSON pointers into a map's value, at and below which every scalar is a string.
+    /// JSON pointers to the parts of the parameter's value in which every scalar must be a string.
     pub strings: &'static [&'static str],
 }
 
@@ -199,8 +199,8 @@ pub struct JobDeclaration {
     pub groups: &'static [&'static str],
     /// The parameter that names the target user, if users may run the job on their own account.
     pub self_param: Option<&'static str>,
-    /// The parameter with the `BUCKET/PATH` on which the job works. The rights depend on that
-    /// bucket.
+    /// The name of the parameter that holds the job's `BUCKET/PATH`. The rights to run the job
+    /// depend on that bucket.
     pub bucket_param: Option<&'static str>,
     /// Whether every user may run the job.
     pub everyone: bool,
@@ -219,8 +219,9 @@ pub struct JobDeclaration {
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
     /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
-    /// Validation against State, such as for an unknown name. It runs after authorization, and not
-    /// for a repeated `request_id`. State may change before the job runs.
+    /// Validates the parameters against the replicated state, for example to reject an unknown
+    /// name. The check runs after authorization, and is skipped for a retried `request_id`. The
+    /// state may change before the job runs.
     pub state_check: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
@@ -305,7 +306,8 @@ impl JobDeclaration {
         self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
     }
 
-    /// The declared deadline. A plug-in's job with batches gets its time limit once for each node.
+    /// The job's declared deadline in seconds. With the parameter `batch`, a plug-in's job may run
+    /// on one node after another, so its timeout counts once for each node.
     pub fn declared_deadline_s(&self, state: &State, params: &Params) -> Option<u64> {
         let batches = if params.contains_key("batch") { state.members.len() as u64 } else { 1 };
         let timeout_s = self.plugin.map_or(0, |job| job.spec.timeout_s);

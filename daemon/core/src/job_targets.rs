@@ -1,4 +1,5 @@
-//! The targets of a job that acts on the outside. A saved plan of such a job binds them.
+//! The nodes, devices and configuration entries that a job of kind `act` would use. A saved dry run
+//! of such a job can be applied only while these targets are unchanged.
 
 use crate::config_path::path;
 use crate::replicated_state::State;

@@ -13,7 +13,8 @@ use tiebeam_proto::outcome::{IllegalMove, Move};
 use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
 use tiebeam_proto::{Outcome, ResultObject, Stage, time::Time};
 
-/// The time for which a secret in a job's result can be derived again.
+/// The period in which a caller can still fetch a secret in a job's output. The secret is not
+/// stored, but derived again for each request.
 pub const DERIVED_US: u64 = 600 * 1_000_000;
 
 /// A job that is not yet in the history.
@@ -39,7 +40,8 @@ pub struct Job {
     pub cancel: Option<String>,
     /// The commands that have an intent entry in the log, in log order.
     pub commands: Vec<JobNodeCommand>,
-    /// Recorded inputs of the job function.
+    /// The nondeterministic inputs that the job function has memoized, by key. A rerun after a
+    /// failover reads the same values.
     pub recorded: OrdMap<String, Value>,
     /// The job's start window. Set only if the job's deadline counts from its start instead of its
     /// submission.

@@ -1,7 +1,8 @@
-//! Installed plug-ins, and what follows from a job's declaration and its parameters.
+//! Installed plug-ins, and the command line and locks of their jobs.
 //!
-//! The entry `plugins/NAME` has the declaration and the archive's SHA-256. So every member lists
-//! the jobs from its State, and the diff of an update shows new rights.
+//! The configuration entry `plugins/NAME` holds a plug-in's job declarations and its archive's
+//! SHA-256. Every member can therefore list the jobs from its replicated state, and the diff of an
+//! update shows any new rights.
 
 use crate::bucket_files::FileDigestAndSize;
 use crate::config_tree::ConfigTree;
@@ -15,7 +16,8 @@ use tiebeam_proto::plugin::{PluginJob, PluginJobKind};
 use tiebeam_proto::{RpcError, placeholders};
 
 pub const SECTION: &str = "plugins";
-/// Comparing locks costs the square of their length.
+/// The maximum length of a parameter value that becomes part of a lock's path. The cost of a
+/// conflict check is quadratic in the path's length.
 const LOCK_VALUE_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -58,7 +60,8 @@ pub fn plugin_names(config: &ConfigTree) -> Vec<String> {
         .collect()
 }
 
-/// The archive of a plug-in. It is cheaper to read than the whole entry.
+/// Reads only the digest and size of a plug-in's archive, which is cheaper than parsing the
+/// plug-in's whole entry.
 pub fn plugin_archive(config: &ConfigTree, name: &str) -> Option<FileDigestAndSize> {
     let entry = config.get_by_segments(&[SECTION, name])?;
     let sha256 = FileDigest::parse(entry.string_field("sha256")?)?;
@@ -70,7 +73,8 @@ pub fn plugin_archives(config: &ConfigTree) -> Vec<FileDigestAndSize> {
 }
 
 impl InstalledPluginJob {
-    /// Returns `None` if the template has the placeholder of an absent parameter.
+    /// Replaces the placeholders in `template` with parameter values. Returns `None` if the call
+    /// omits one of those parameters.
     fn expand_placeholders(&self, template: &str, params: &Params) -> Option<String> {
         let value_of = |key: &str| {
             self.spec.params.iter().find(|param| param.name == key)?;
@@ -83,10 +87,11 @@ impl InstalledPluginJob {
         placeholders::expand(template, value_of).ok()
     }
 
-    /// The program and its arguments. An absent parameter drops its argument.
+    /// Builds the program's command line. An argument that refers to an omitted parameter is left
+    /// out.
     ///
     /// # Errors
-    /// A value would begin an argument with `-`.
+    /// A parameter's value would make an argument begin with `-`.
     pub fn build_command_line(&self, params: &Params) -> Result<Vec<String>, RpcError> {
         let mut arguments = Vec::new();
         for template in &self.spec.run {
@@ -101,8 +106,12 @@ impl InstalledPluginJob {
         Ok(arguments)
     }
 
+    /// Checks that the parameter values are safe to insert into the command line and into lock
+    /// paths.
+    ///
     /// # Errors
-    /// A value cannot be part of an argument or of a lock.
+    /// A value would begin an argument with `-`, or a value in a lock path is too long or has a
+    /// control character.
     pub fn validate_param_values(&self, params: &Params) -> Result<(), RpcError> {
         for name in params.keys() {
             let placeholder = format!("{{{name}}}");
@@ -118,7 +127,8 @@ impl InstalledPluginJob {
         self.build_command_line(params).map(drop)
     }
 
-    /// A lock ends before its first absent parameter, and so covers every value of it.
+    /// Builds the job's locks from their path templates. A path is cut off before the first
+    /// parameter that the call omits, so the lock covers all values of that parameter.
     pub fn locks(&self, params: &Params) -> Vec<JobPathLock> {
         let plugin = &self.plugin.name;
         let by_default = (self.spec.kind == PluginJobKind::Act).then(|| self.name.clone());

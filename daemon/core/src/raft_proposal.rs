@@ -65,7 +65,8 @@ pub struct RequiredJobRights {
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Box<JobPermitScope>>,
-    /// The bucket whose login `w` may run the job.
+    /// For a job on a file bucket: the bucket whose write account (the login `w`) may also run the
+    /// job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
 }
@@ -86,9 +87,9 @@ pub struct JobSubmission {
     pub name: Arc<str>,
     pub kind: Kind,
     pub user: Arc<str>,
-    /// The config revision of the user's entry when the call was admitted. The revision at login is
-    /// not used, because after one call of a multicall changed the caller's own entry, the next
-    /// call would be declined.
+    /// The config revision of the user's entry when the call was admitted. The revision at login
+    /// would be wrong here. One call of a multicall may change the caller's own entry, and the
+    /// following calls would then be declined.
     pub credential_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -194,12 +195,14 @@ pub enum PlannedStateWrite {
     ApiToken { id: String, token: Box<crate::api_tokens::ApiToken> },
     /// Deletes an API token.
     ApiTokenRevoke { id: String },
-    /// Ends the countdown of an unconfirmed change, because it is confirmed or reverted.
+    /// Cancels the automatic revert of a change that awaited confirmation, because the change has
+    /// now been confirmed or reverted.
     ResolveUnconfirmed {
         /// The id of the job that made the change.
         job: String,
     },
-    /// Changes the list of the buckets' files. A plan has one such write at most.
+    /// Changes the replicated index of the files in the buckets. A job's result has at most one
+    /// such write.
     File { change: crate::bucket_files::BucketFileChange },
 }
 
@@ -427,7 +430,8 @@ bodies! {
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
     /// A step in the failover of a database.
     Database(crate::database_failover::DatabaseStepProposal) = 24,
-    /// The wall clock was corrected, so the schedules count from now.
+    /// The wall clock was set far back, so the schedules' next due times are computed from the
+    /// current time.
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
     /// An API token was used.
     TokenUsed(crate::api_tokens::ApiTokenUsedProposal) = 26,

@@ -199,7 +199,7 @@ pub struct State {
     /// [`State::feature_level`] are omitted.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub supported: OrdMap<u64, u32>,
-    /// Identifies the newest cluster key, and never holds the key.
+    /// The number and fingerprint of the newest cluster key. The key itself is never stored here.
     #[serde(default, skip_serializing_if = "ClusterKeyStatus::is_initial_status")]
     pub shared_key: ClusterKeyStatus,
     /// Suspect and accepted wall clocks, by node.
@@ -261,7 +261,7 @@ pub struct State {
     pub uncommitted: OrdSet<u64>,
     /// The number of the last job.
     pub last_job: u64,
-    /// The locks of waiting and running jobs.
+    /// The locks that the waiting jobs need.
     pub locks_waiting: HeldJobLockTable,
     /// The locks of running jobs, and of finished jobs whose outcome is unknown.
     pub locks_held: HeldJobLockTable,

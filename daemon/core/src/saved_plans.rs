@@ -1,7 +1,8 @@
-//! Saved plans. A plan is the record of a dry run, and its id is that job's id.
+//! Saved plans. A plan is the history record of a dry run, and has that job's id.
 //!
-//! State keeps only what apply needs to let one job use a plan. The diff or the targets stay in the
-//! record, and the master copies their fingerprint into the submission that applies the plan.
+//! The replicated state stores only enough to ensure that at most one job applies a plan. The
+//! planned diff or targets stay in the history record. The master copies their fingerprint into the
+//! submission of the job that applies the plan.
 
 use crate::config_path::ConfigPath;
 use crate::job_targets::JobTargets;
@@ -21,7 +22,8 @@ pub const LIFETIME_US: u64 = crate::device_action::DAY_US;
 /// A user has this many plans at most. The oldest one is dropped first.
 pub const PLANS_PER_USER_MAX: usize = 1_000;
 
-/// Fields that a job generates anew in each run, as a section and a key of its entries.
+/// Configuration fields whose values differ in each run of a job, and that plan fingerprints
+/// therefore ignore. Each is given as a section name and a field name.
 const GENERATED_FIELDS: [(&str, &str); 1] = [(crate::feed_cursor::SECTION, "after")];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +32,8 @@ pub struct SavedPlan {
     pub call_digest: String,
     /// The expiry in cluster time.
     pub expires_us: u64,
-    /// The expiry by the wall clock, unless that clock was suspect.
+    /// The expiry time by the wall clock. `None` if a wall clock was suspected to be wrong when the
+    /// plan was saved.
     pub until: Option<Time>,
     /// The id of the job that applied the plan.
     pub used_by: Option<String>,
@@ -76,8 +79,8 @@ impl PlanFingerprint {
     }
 }
 
-/// Replaces the values that differ between two runs of one call. These are the generated fields,
-/// and the commitments of secrets, which are salted.
+/// Replaces with null the values that would differ between a dry run and the real run: generated
+/// fields, and the salted hashes of secrets.
 fn without_generated_values(at: &ConfigPath, value: &Value) -> Value {
     let is_generated = |(section, key): &(&str, &str)| {
         at.section() == *section && at.depth() == 3 && at.segments().last().as_deref() == Some(key)
@@ -92,7 +95,7 @@ fn without_generated_values(at: &ConfigPath, value: &Value) -> Value {
     Value::Object(members.iter().map(member).collect())
 }
 
-/// Whether a value of a record stands for a secret.
+/// Whether a value in a history record is the placeholder of a redacted secret.
 pub fn is_redacted_secret(value: &Value) -> bool {
     let only = value.as_object().filter(|members| members.len() == 1);
     let text = only.and_then(|members| members.get("secret")?.as_str());
@@ -122,14 +125,15 @@ impl PlanToApply {
     }
 }
 
-/// The error for a plan that is unknown, has expired, or is another user's. All look the same.
+/// The error for a plan that is unknown, has expired, or belongs to another user. The caller cannot
+/// tell these cases apart.
 pub fn unknown_plan_error(id: &str) -> RpcError {
     RpcError::new(ErrorCode::UnknownJobId, format!("you have no plan {id}"))
         .field("plan")
         .hint("a plan is the id of your own dry run that ended ok, and lasts 24 hours")
 }
 
-/// The error for a call that is not the one that was planned.
+/// The error for a call whose job or parameters differ from those of the saved plan.
 pub fn plan_mismatch_error(id: &str, difference: &str) -> RpcError {
     RpcError::new(ErrorCode::Conflict, format!("the plan {id} is for {difference}"))
         .field("plan")

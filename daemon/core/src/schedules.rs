@@ -1,8 +1,8 @@
-//! The progress of each schedule, which gives a due time at most one job.
+//! The progress of each cron schedule. A cursor ensures that each due time starts at most one job.
 //!
-//! The master computes due times, because apply knows no time zones. A run names the cursor from
-//! which its due time was computed, and apply takes the run only if the cursor is still there. This
-//! compare-and-swap holds whichever master dies.
+//! The master computes due times, because the state machine knows no time zones. A run's submission
+//! includes the cursor from which its due time was computed. The state machine accepts the run only
+//! if the cursor is unchanged. This compare-and-swap prevents a duplicate run after a failover.
 
 use crate::config_tree::ConfigTree;
 use crate::replicated_state::State;
@@ -15,9 +15,10 @@ use tiebeam_proto::time::Time;
 
 /// The configuration section that defines the schedules.
 pub const SECTION: &str = "schedules";
-/// A run's reason is this text, followed by the schedule's name.
+/// The prefix of a scheduled job's `reason`. The schedule's name follows it.
 pub const REASON_PREFIX: &str = "schedule ";
-/// A clock that is set back by more than this was corrected, as in Vixie cron.
+/// A backward jump of the wall clock by more than this counts as a clock correction, and rewinds
+/// the schedules. Vixie cron has the same threshold.
 const CLOCK_CORRECTION_US: i64 = 3 * 3_600 * 1_000_000;
 
 /// The cursors by the names of their schedules.
@@ -25,7 +26,7 @@ pub type ScheduleCursors = OrdMap<Arc<str>, ScheduleCursor>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleCursor {
-    /// Only due times after this time get a job.
+    /// The time up to which the schedule has been processed. Only a later due time starts a job.
     pub after: Time,
     pub last: Option<LastScheduledRun>,
     /// The id of the newest run that was not declined.
@@ -42,7 +43,7 @@ pub struct LastScheduledRun {
     pub outcome: Option<Outcome>,
 }
 
-/// The master's claim of one due time of a schedule.
+/// Identifies the schedule and the due time for which the master submits a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledRun {
     pub schedule: Arc<str>,
@@ -55,11 +56,13 @@ pub struct ScheduledRun {
     pub refusal: Option<String>,
 }
 
-/// Moves the cursors that are far ahead of the entry's wall clock back to that clock.
+/// Rewinds the schedules after the wall clock was set back. Each cursor that is far ahead of this
+/// log entry's wall-clock time is reset to that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindSchedulesProposal {}
 
-/// Whether the clock was corrected since a cursor was set to `after`.
+/// Whether the wall clock has jumped back by more than three hours since a schedule's cursor was
+/// set to `after`.
 pub fn was_clock_set_back(after: Time, now: Time) -> bool {
     after.0.saturating_sub(now.0) > CLOCK_CORRECTION_US
 }
@@ -75,7 +78,7 @@ impl State {
         failing.filter(|(name, _)| !is_paused(name)).count()
     }
 
-    /// Whether the schedule and its cursor are as the master read them.
+    /// Whether the schedule's entry and cursor are unchanged since the master submitted this run.
     pub(crate) fn is_scheduled_run_current(&self, run: &ScheduledRun) -> bool {
         let entry = self.config.get_by_segments(&[SECTION, &run.schedule]);
         let cursor = self.schedule_cursors.get(&run.schedule);
@@ -83,10 +86,10 @@ impl State {
             && cursor.is_some_and(|cursor| cursor.after == run.after)
     }
 
-    /// Advances the cursor to the run's due time.
+    /// Advances the schedule's cursor to the run's due time.
     ///
     /// # Errors
-    /// The reason to decline the job. The due time is used all the same.
+    /// Returns the reason for declining the job. The cursor advances in that case too.
     pub(crate) fn advance_schedule_cursor(
         &mut self,
         run: &ScheduledRun,
@@ -118,7 +121,8 @@ impl State {
         }
     }
 
-    /// Lets each schedule that differs from the one in `before` count from now.
+    /// Resets the cursor of each schedule that was added or changed since `before`, so that its
+    /// next due time is computed from now. The cursors of deleted schedules are removed.
     pub(crate) fn reset_changed_schedule_cursors(&mut self, before: &ConfigTree) {
         let empty = ConfigTree::new();
         let section =
@@ -129,7 +133,8 @@ impl State {
         for (name, old, new) in old.changed_children(new) {
             let previous = self.schedule_cursors.remove(&name).unwrap_or_default();
             let Some(new) = new else { continue };
-            // A new owner must not see the runs of the former one.
+            // If the schedule now belongs to another user, forget its last run. The new owner must
+            // not see the former owner's jobs.
             let same_owner =
                 old.is_some_and(|old| old.string_field("user") == new.string_field("user"));
             let cursor = ScheduleCursor {

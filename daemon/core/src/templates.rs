@@ -15,7 +15,8 @@ use tiebeam_proto::time::Time;
 pub const SECTION: &str = "templates";
 /// The key under which a rollout records its [`TemplateRolloutScope`].
 pub const SCOPE_KEY: &str = "rollout";
-/// Such a lock is never kept in doubt. Each node orders its own steps, and a later rollout
+/// The path prefix of template rollout locks. A job releases such a lock even if its outcome is
+/// unknown. This is safe, because each node serializes its own rollout steps, and a later rollout
 /// completes an interrupted one.
 pub(crate) const LOCK_PREFIX: &str = "rollouts/";
 
@@ -24,7 +25,7 @@ pub(crate) const LOCK_PREFIX: &str = "rollouts/";
 pub struct Template {
     /// Selectors of nodes.
     pub nodes: Vec<String>,
-    /// The paths of the configuration that the texts see.
+    /// The configuration paths whose values the template's files may use.
     pub reads: Vec<String>,
     pub files: BTreeMap<String, TemplateFile>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -33,7 +34,7 @@ pub struct Template {
     pub reload: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verify: Vec<String>,
-    /// The system user that runs the three commands.
+    /// The system user that runs the commands `check`, `reload` and `verify`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     pub batch: usize,
@@ -48,7 +49,7 @@ pub struct TemplateFile {
     pub owner: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Octal digits.
+    /// The file's permission bits, as octal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
 }
@@ -57,10 +58,12 @@ pub struct TemplateFile {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TemplateRolloutScope {
     pub template: String,
-    /// The hash of the entry, of the values that it reads, and of its nodes.
+    /// The hash of the rollout's inputs: the template's definition, the configuration values that
+    /// it reads, and its nodes.
     pub digest: String,
     pub nodes: Vec<u32>,
-    /// The template's other nodes.
+    /// The template's nodes that this rollout skips, because they are offline, suspended or not
+    /// requested.
     pub left_out: Vec<u32>,
 }
 
@@ -70,7 +73,8 @@ pub struct LastTemplateRollout {
     pub digest: String,
     pub outcome: Outcome,
     pub finished: Time,
-    /// The nodes whose return calls for another rollout.
+    /// The nodes that this rollout skipped, or whose result is unknown. Another rollout is due once
+    /// one of them is online and not suspended.
     pub awaited: Vec<u32>,
     /// The sequence number of the last rollout that ended ok, or 0.
     pub last_ok: u64,
@@ -114,7 +118,7 @@ pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
     names.filter_map(|name| Some((name.to_string(), find_template(config, name)?))).collect()
 }
 
-/// The names of the templates that read what these changes touch.
+/// The names of the templates whose input paths overlap these configuration changes.
 pub fn templates_affected_by(config: &ConfigTree, changes: &[Change]) -> Vec<String> {
     let is_reader = |template: &Template| {
         changes
@@ -137,7 +141,8 @@ impl State {
         if self.config.get_by_segments(&[SECTION, &scope.template]).is_none() {
             return;
         }
-        // A second unknown end with the same values may be their fault, so there is no third try.
+        // Retry an indeterminate rollout only once for the same inputs. If it ends as indeterminate
+        // twice, the inputs themselves may be the cause.
         let last = self.rollouts.get(&scope.template);
         let is_repeated =
             last.is_some_and(|last| last.digest == scope.digest && last.outcome == outcome);

@@ -77,7 +77,8 @@ pub fn common_ancestor(changes: &[Change]) -> &str {
     common
 }
 
-/// The changes at and below `at`. A change above it is cut down to its part there.
+/// The changes at and below the path `at`. A change to an ancestor of `at` is reduced to the part
+/// that affects `at`.
 pub fn changes_within(changes: &[Change], at: &ConfigPath) -> Vec<Change> {
     let narrow = |change: &Change| {
         let changed = ConfigPath::from_unchecked(&change.path);

@@ -1,7 +1,8 @@
 //! Changes that are reverted unless somebody confirms them in time (commit-confirmed).
 //!
-//! State keeps the old values with their secrets still sealed. So a revert brings back a secret,
-//! which the history cannot do.
+//! The replicated state keeps the old values, including their encrypted secrets. A revert can
+//! therefore restore a secret. The job history could not, because it stores only the hashes of
+//! secrets.
 
 use crate::config_path::ConfigPath;
 use crate::config_transaction::contains_secret_marker;
@@ -21,12 +22,14 @@ use tiebeam_proto::time::Time;
 pub const CONFIRM_WITHIN_MAX_S: u64 = 86_400;
 /// This many changes can wait for a confirmation.
 pub const UNCONFIRMED_MAX: usize = 100;
-/// The limit for a user outside `exaadm`.
+/// The maximum number of unconfirmed changes for a user who is not in the administrators' group
+/// `exaadm`.
 const UNCONFIRMED_PER_USER_MAX: usize = 10;
-/// The key in a dry run's plan that holds its [`irreversible_effect`].
+/// The key in a dry run's result that names an effect of the job which a revert could not undo.
 pub const IRREVERSIBLE_KEY: &str = "irreversible";
 pub(crate) const USER_DELETION: &str = "the deletion of a user";
-/// The nodes create and delete files by these sections, and a revert cannot bring files back.
+/// The configuration sections whose changes make the nodes create or delete files. Such a change
+/// cannot be reverted, because deleted files cannot be restored.
 const SECTIONS_WITH_FILES: [&str; 5] = ["buckets", "databases", "firmware", "plugins", "volumes"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,7 +43,8 @@ pub struct UnconfirmedChange {
     pub deadline_us: u64,
     /// The deadline by the wall clock.
     pub confirm_by: Time,
-    /// Whether `confirm_by` is only for display, because a wall clock was suspect.
+    /// Whether a wall clock was suspected to be wrong when the change was made. If so, `confirm_by`
+    /// is only for display, and `deadline_us` alone triggers the revert.
     pub is_clock_suspect: bool,
     pub paths: Vec<UnconfirmedConfigPath>,
 }
@@ -53,7 +57,8 @@ pub struct UnconfirmedConfigPath {
     pub written: Option<Hash>,
 }
 
-/// An `Option<Value>` cannot serve here, because JSON stores `Some(null)` and `None` alike.
+/// The value that a path had before the change, with its secrets encrypted. This is not an
+/// `Option<Value>`, because JSON encodes `Some(null)` and `None` alike.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfigValueBeforeChange {
@@ -62,8 +67,8 @@ pub enum ConfigValueBeforeChange {
 }
 
 impl UnconfirmedChange {
-    /// The time until the revert. Cluster time stops while a cluster is off, so the earlier of both
-    /// clocks counts.
+    /// The time until the change is reverted, by cluster time or by the wall clock, whichever is
+    /// shorter. Cluster time alone is not enough, because it stops while the cluster is down.
     pub fn remaining_us(&self, now: ClusterAndWallTime) -> u64 {
         let by_cluster_time = self.deadline_us.saturating_sub(now.clock_us);
         if self.is_clock_suspect {
@@ -81,7 +86,7 @@ impl UnconfirmedChange {
         self.paths.iter().any(has_secret)
     }
 
-    /// The first own path that a change at `other` would interfere with.
+    /// The first path of this unconfirmed change that overlaps the path `other`.
     pub(crate) fn overlapping_path(&self, other: &str) -> Option<&str> {
         let other = widen_to_whole_schedule(other);
         self.paths.iter().map(|own| own.path.as_str()).find(|own| {
@@ -91,8 +96,9 @@ impl UnconfirmedChange {
     }
 }
 
-/// Widens a path inside a schedule to that schedule. A mix of two versions of a schedule could run
-/// one user's job with another user's rights.
+/// Widens a path inside a cron schedule to the whole schedule, and leaves other paths unchanged. A
+/// partial revert would mix two versions of the schedule, and could run one user's job with another
+/// user's rights.
 fn widen_to_whole_schedule(path: &str) -> ConfigPath {
     let at = ConfigPath::from_unchecked(path);
     if at.section() != schedules::SECTION {
@@ -151,7 +157,8 @@ impl State {
         self.unconfirmed.get(&sequence).filter(|change| *change.job == *job)
     }
 
-    /// Checks that `user` may add an unconfirmed change. Half of the places are kept for `exaadm`.
+    /// Checks that `user` may add an unconfirmed change. Half of the cluster-wide limit is reserved
+    /// for administrators.
     pub(crate) fn check_unconfirmed_limit(&self, user: &str) -> Result<(), String> {
         let all = self.unconfirmed.len();
         let own = self.unconfirmed.values().filter(|change| *change.user == *user).count();
@@ -165,14 +172,18 @@ impl State {
         Ok(())
     }
 
-    /// Starts the countdown of a change. Call it before `config` replaces the configuration.
+    /// Registers a change that is reverted unless it is confirmed within `within_s` seconds. Call
+    /// this before the new configuration is installed, because the old values are read from the
+    /// current one.
     pub(crate) fn add_unconfirmed_change(
         &mut self,
         job: &mut Job,
         within_s: u64,
         (config, changes): (&ConfigTree, &[Change]),
     ) {
-        // The first schedule adds its whole section, which must stay free for other schedules.
+        // Adding the first schedule shows in the diff as adding the whole section `schedules`.
+        // Track only the added schedules, so that changes to other schedules do not overlap this
+        // one.
         let own_paths = |change: &Change| {
             let at = ConfigPath::from_unchecked(&change.path);
             match change.value.as_ref().and_then(Value::as_object) {

@@ -1,4 +1,5 @@
-//! The JSON lines between the daemon and the agent of an instance. Fields are only added.
+//! The protocol between the daemon and the agent process that supervises one PostgreSQL instance.
+//! Each message is one line of JSON. Fields may only be added.
 
 use crate::backup_requests::BackupStore;
 use crate::database_config::ResolvedDatabase;
@@ -14,12 +15,14 @@ use tiebeam_core::database_failover::{DatabaseFailoverState, WalPosition};
 #[serde(default)]
 pub struct PostgresInstanceSpec {
     pub node: u32,
-    /// Changes when the node joins again, perhaps with an old disk.
+    /// The node's raft id. It changes when the node rejoins the cluster, in which case the data on
+    /// its disk may be stale.
     pub raft_id: u64,
     /// The revision of the database's configuration.
     pub revision: u64,
     pub running: bool,
-    /// Whether the node is a reserve or is suspended, and no election needs its data.
+    /// Whether the instance stays stopped, because its node is a reserve or is suspended, and no
+    /// election of a primary needs its data.
     pub is_spare: bool,
     pub stop_immediately: bool,
     pub strict: bool,
@@ -51,7 +54,7 @@ impl PostgresInstanceSpec {
     }
 }
 
-/// A line from the daemon to the agent. The daemon repeats it as a heartbeat.
+/// The message that the daemon sends to the PostgreSQL agent. The daemon repeats it as a heartbeat.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresAgentInput {
@@ -98,7 +101,7 @@ pub struct LoadedPostgresConfig {
     pub pending_restart: BTreeMap<String, String>,
 }
 
-/// A line from the agent to the daemon.
+/// The status of a PostgreSQL instance, which its agent sends to the daemon.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresInstanceStatus {
@@ -106,31 +109,37 @@ pub struct PostgresInstanceStatus {
     pub revision: u64,
     /// The epoch of the spec that this status responds to.
     pub epoch: u32,
-    /// The highest epoch that the data has seen.
+    /// The highest election epoch or PostgreSQL timeline that is recorded for this data directory.
     pub data_epoch: u32,
-    /// The log index at which the data's history began.
+    /// Identifies the lineage of the data directory, usually by the raft log index at which the
+    /// lineage began. A reset or a forced failover begins a new lineage.
     pub data_base: u64,
     /// Whether the data directory is complete.
     pub has_data: bool,
-    /// Whether the data may decide a usual election.
+    /// Whether the data is known not to be stale, so that its WAL position counts in an unforced
+    /// election of a primary.
     pub is_trusted: bool,
     pub role: PostgresInstanceRole,
-    /// The final position of an instance that has left its primary.
+    /// The WAL position that the instance reports for the election. It is set once the instance has
+    /// disconnected from the old primary and replayed all local WAL.
     pub report: Option<WalPosition>,
-    /// Whether the instance won this epoch, but cannot be its primary any more.
+    /// Whether the instance won this epoch's election but can no longer act as the primary, for
+    /// example after a restart. A new election is then needed.
     pub is_deposed: bool,
-    /// Whether `db_stop` ended the instance's last time as a primary.
+    /// Whether the job `db_stop` stopped the instance when it last ran as the primary.
     pub was_stopped_by_job: bool,
-    /// The generation of synchronous standbys that the primary has confirmed.
+    /// The version of the list of synchronous standbys for which the primary has confirmed that
+    /// those standbys have every commit.
     pub confirmed: Option<u64>,
     /// Whether the primary takes writes.
     pub is_open: bool,
-    /// The lag in bytes of each standby that streams under this epoch's name.
+    /// The replication lag in bytes, by standby node. Only standbys that stream under an
+    /// `application_name` of the current epoch are listed.
     pub standbys: BTreeMap<u32, u64>,
     pub timeline: Option<u32>,
     /// The bytes by which a standby's replay is behind the last position that its primary sent.
     pub replay_lag_bytes: Option<u64>,
-    /// The number of the last requested restart for which the server has stopped.
+    /// The sequence number of the last restart request that the server has obeyed by stopping.
     pub restart: u64,
     /// The configuration that the running server has loaded.
     pub loaded: Option<LoadedPostgresConfig>,
@@ -168,7 +177,7 @@ impl ObservedPostgresInstance {
         }
     }
 
-    /// The status, if the agent has acted on this epoch.
+    /// The instance's status, if its node is online and the status belongs to this election epoch.
     pub fn status_in_epoch(&self, epoch: u32) -> Option<&PostgresInstanceStatus> {
         self.status.as_ref().filter(|status| status.epoch == epoch && !self.is_offline)
     }
@@ -179,7 +188,8 @@ impl ObservedPostgresInstance {
             && !matches!(self.role(), PostgresInstanceRole::Offline | PostgresInstanceRole::Failed)
     }
 
-    /// Whether the instance can be expected to report in a usual election.
+    /// Whether the instance can report its WAL position in an unforced election. Its agent must
+    /// respond, and its data must be complete and not stale.
     pub fn can_join_election(&self) -> bool {
         let has_trusted_data =
             |status: &PostgresInstanceStatus| status.has_data && status.is_trusted;

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The store's clock dates the archived WAL, and it may differ from the database's.
+/// The allowed skew between the backup store's clock, which timestamps archived WAL, and the
+/// database's clock.
 const CLOCK_TOLERANCE_US: i64 = 5_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +25,9 @@ pub struct StoredBackup {
     /// The major version of PostgreSQL.
     pub version: u32,
     pub started_s: i64,
-    /// The time of the commit that confirmed the backup. Without it the backup is unusable, because
-    /// its primary may have been deposed.
+    /// The time of a commit that the primary made after the backup, to prove that it was still the
+    /// primary. Without that commit the backup is unusable, because it may come from a deposed
+    /// primary.
     pub confirmed_us: Option<i64>,
     pub expires_s: Option<i64>,
     pub stored_bytes: u64,
@@ -33,21 +35,23 @@ pub struct StoredBackup {
     pub data_bytes: u64,
     /// The number of the last WAL segment that the backup itself needs.
     pub last_segment: u64,
-    /// Present only if the listing was asked for it.
+    /// The archived WAL that follows this backup. Set only if the listing request asked for WAL
+    /// coverage.
     pub wal: Option<BackupWalCoverage>,
 }
 
 /// The archived WAL that follows a backup without a missing segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupWalCoverage {
-    /// The time at which the last of these segments was archived.
+    /// The time at which the last contiguous WAL segment was archived.
     pub until_s: i64,
     /// Whether the archive has later segments, beyond a missing one.
     pub has_gap: bool,
 }
 
 impl BackupWalCoverage {
-    /// `segments` has the time at which each segment number was archived.
+    /// Finds the contiguous archived WAL from `last_segment` on. `segments` maps each segment
+    /// number to the time at which it was archived.
     pub fn from_archived_segments(
         last_segment: u64,
         segments: &BTreeMap<u64, i64>,
@@ -69,7 +73,7 @@ impl BackupWalCoverage {
 pub struct BackupListing {
     /// The names of the archives, including those without a backup.
     pub archives: Vec<String>,
-    /// Oldest first.
+    /// The backups of all archives, oldest first.
     pub backups: Vec<StoredBackup>,
     /// The error of each archive that cannot be read.
     pub errors: Vec<String>,
@@ -107,8 +111,8 @@ impl BackupListing {
             .take(self.backups.len())
     }
 
-    /// The level that a new backup in `archive` can have. It is 0 unless the newest backup is
-    /// usable, and its full backup has not expired.
+    /// The level that a new backup in `archive` gets. This is `wanted` if the newest backup is
+    /// usable and its full backup has not expired. Otherwise it is 0, which means a full backup.
     pub fn next_backup_level(&self, archive: &str, wanted: u32, now_s: i64) -> u32 {
         let newest = self.backups.iter().rfind(|backup| backup.archive == archive);
         let usable = newest.filter(|backup| backup.confirmed_us.is_some());

@@ -19,10 +19,10 @@ pub struct BackupStore {
     pub keys: Option<(String, String)>,
 }
 
-/// An instance on the node that gets a request.
+/// Identifies a PostgreSQL instance on the node that receives the request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LocalPostgresInstance {
-    /// The name of its directory in the volume.
+    /// The name of the instance's directory in the volume.
     pub directory: String,
     pub version: u32,
     pub port: u16,
@@ -54,7 +54,7 @@ pub enum BackupStoreOperation {
     },
     /// Prints the new `StoredBackup` in its last line.
     Backup(BackupOptions),
-    /// Removes these backups. An archive goes with its last backup.
+    /// Removes these backups. If no backup remains, the archive is removed too.
     Remove {
         archive: String,
         labels: Vec<String>,
@@ -64,7 +64,8 @@ pub enum BackupStoreOperation {
         label: String,
         expires_s: Option<i64>,
     },
-    /// Creates a seed directory, and prints a [`DatabaseRestoreResult`] in its last line.
+    /// Restores a backup into a new data directory, which the agent later moves into place. Prints
+    /// the resulting timeline and last commit time in its last line.
     Restore(RestoreOptions),
 }
 
@@ -79,7 +80,7 @@ pub struct BackupOptions {
     pub bid: u64,
     pub level: u32,
     pub expires_s: Option<i64>,
-    /// The master's time, by which older backups expire.
+    /// The master's current time, which decides whether older backups have expired.
     pub now_s: i64,
 }
 
@@ -109,7 +110,8 @@ pub struct DatabaseRestoreResult {
     pub last_commit: Option<String>,
 }
 
-/// An upgrade of `instance` to the version of `seed`.
+/// The options of a `pg_upgrade` run, which copies `instance` into a new data directory. `seed`
+/// describes that directory and its PostgreSQL version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PgUpgradeOptions {
     pub instance: LocalPostgresInstance,

@@ -26,10 +26,12 @@ pub struct DataVolumeConfig {
     pub id: u32,
     /// A key of the node setting `databases.disks`.
     pub disk: String,
-    /// The space that had to be free at creation. It is no quota.
+    /// The disk space that had to be free when the volume was created. It is not enforced as a
+    /// quota.
     pub size: String,
     pub nodes: Vec<u32>,
-    /// From 2 on, each commit waits for one standby.
+    /// The redundancy level. With 2 or more, each commit of a database on this volume waits for one
+    /// standby.
     pub redundancy: u32,
     /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
     pub owner: [u32; 2],
@@ -49,7 +51,8 @@ pub struct DatabaseConfig {
     /// Whether the instances skip the shutdown checkpoint when `running` is false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stop_immediately: bool,
-    /// Whether commits wait when there is no standby.
+    /// Whether commits block while no standby is available, instead of falling back to asynchronous
+    /// replication.
     pub strict: bool,
     /// The nodes that run an instance.
     pub active: Vec<u32>,
@@ -180,7 +183,9 @@ impl ResolvedDatabase {
         let Some(state) = &self.failover else { return nodes };
         nodes.insert(state.last);
         nodes.extend(&state.quorum);
-        // If State is older than the instances, even a reserve may have become the primary.
+        // After a cluster restore or in a forced election, the replicated state may be older than
+        // the databases. Even a reserve node may then have the newest data, so all listed nodes run
+        // an instance.
         if state.held || state.needs != FailoverElectionRule::Usual {
             nodes.extend(self.config.all_configured_nodes());
         }

@@ -9,7 +9,7 @@ use crate::database_config::ResolvedDatabase;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The state of a database, in ConfD's words.
+/// The run state of a database. The names are those of the legacy ConfD API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DatabaseRunState {
@@ -49,13 +49,15 @@ impl DatabaseHealth {
         self.observed_instance(node).is_some_and(ObservedPostgresInstance::is_usable)
     }
 
-    /// Whether both the instance and the primary say that it streams under this epoch's name.
+    /// Whether the standby on `node` streams from the current primary, according to both the
+    /// standby and the primary.
     pub fn is_streaming(&self, node: u32) -> bool {
         self.role(node) == PostgresInstanceRole::Standby
             && self.primary().is_some_and(|(_, status)| status.standbys.contains_key(&node))
     }
 
-    /// Whether the instance streams, and commits wait for it if they wait for any standby.
+    /// Whether the standby streams and, if the database replicates synchronously, is a confirmed
+    /// synchronous standby.
     pub fn has_caught_up(&self, node: u32) -> bool {
         let is_in_quorum =
             self.database.failover.as_ref().is_some_and(|state| {
@@ -103,12 +105,15 @@ impl DatabaseHealth {
     pub fn run_state(&self) -> DatabaseRunState {
         let Some(state) = &self.database.failover else { return DatabaseRunState::Setup };
         if !self.database.config.running {
-            // Unless these instances have stopped, a cut-off primary could acknowledge commits.
+            // The database counts as stopped only once the last primary or all of its synchronous
+            // standbys have stopped. Until then, a partitioned primary could still acknowledge
+            // commits.
             let is_stopped =
                 !state.held && state.has_enough_election_reports(|node| self.has_stopped(node));
             return if is_stopped { DatabaseRunState::Setup } else { DatabaseRunState::Shutdown };
         }
-        // A primary runs on without its daemon, and then its standbys are the evidence.
+        // PostgreSQL keeps running when its node's daemon is down. A standby that still streams
+        // then shows that the primary is alive.
         let runs_without_daemon = self.role(state.last) == PostgresInstanceRole::Offline
             && self.instances.keys().any(|node| self.role(*node) == PostgresInstanceRole::Standby);
         let is_open = self.primary().is_some_and(|(_, status)| status.is_open);

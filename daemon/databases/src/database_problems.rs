@@ -8,7 +8,8 @@ use tiebeam_core::State;
 use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionRule};
 
 impl DatabaseHealth {
-    /// Says for each of these nodes why it cannot report, such as `n11 is offline`.
+    /// Describes the condition of the instance on each of these nodes for an error message, such as
+    /// `n11 is offline`.
     pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {
         let describe = |node: &u32| {
             let condition = match (self.role(*node), self.status(*node)) {

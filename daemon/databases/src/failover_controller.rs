@@ -1,6 +1,8 @@
-//! The master's decisions for one database: when to elect, and which standbys commits wait for.
+//! The master's decisions for one database: when to elect a new primary, and which standbys are
+//! synchronous.
 //!
-//! Timeouts only decide when to act. Apply checks each step again, so a stale master is harmless.
+//! Safety does not depend on the timeouts here. The raft state machine validates each proposed step
+//! again, so a stale master is harmless.
 
 use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
@@ -13,7 +15,8 @@ use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionRule,
 };
 
-/// An election waits this long for reports that it can do without.
+/// The time for which an election waits for the WAL positions of instances that are not required to
+/// decide it.
 const OPTIONAL_REPORT_WAIT_MS: u64 = 10_000;
 /// A synchronous standby is dropped after it has not streamed, or was offline, for this long.
 const STANDBY_TIMEOUT_MS: u64 = 5_000;
@@ -25,7 +28,8 @@ const LAG_BYTES_MAX: u64 = 16 << 20;
 pub struct DatabaseFailoverController {
     epoch: u32,
     epoch_began_ms: u64,
-    /// The time at which the primary's status first lacked each synchronous standby.
+    /// For each synchronous standby that has stopped streaming, the time at which the primary first
+    /// reported it missing.
     missing_since_ms: BTreeMap<u32, u64>,
     offline_since_ms: BTreeMap<u32, u64>,
 }
@@ -61,8 +65,9 @@ impl DatabaseFailoverController {
         if let Some(step) = begin_election(state, instances, instance, &node_name(primary)) {
             return Some(step);
         }
-        // Only the running primary can say that a standby is lost. Otherwise the primary's death
-        // would empty `quorum`, and nobody could be elected.
+        // Drop a synchronous standby only on the report of a running primary. Otherwise the
+        // primary's own failure would make all standbys look lost, and none of them could then be
+        // elected.
         let status = instance.status_in_epoch(state.epoch);
         let status = status.filter(|status| status.role == PostgresInstanceRole::Primary)?;
         let generation = state.generation;
@@ -177,7 +182,8 @@ fn end_election(
     let status_of = |node: &u32| instances.get(node)?.status_in_epoch(state.epoch);
     let mut reported: BTreeMap<u32, &PostgresInstanceStatus> =
         instances.keys().filter_map(|node| Some((*node, status_of(node)?))).collect();
-    // The winner's new timeline is the epoch, so it must be above the winner's own timeline.
+    // The winner is promoted to a timeline whose number is the election epoch. Ignore instances
+    // whose timeline is already that high.
     reported.retain(|_, status| status.report.is_some_and(|at| at.timeline < state.epoch));
     let is_settled =
         |node| reported.contains_key(node) || status_of(node).is_some_and(|s| !s.has_data);
@@ -194,8 +200,8 @@ fn end_election(
         FailoverElectionRule::All => instances.keys().all(is_settled),
         FailoverElectionRule::Any => has_waited || instances.keys().all(is_settled),
     };
-    // Positions are comparable only within one history of the data, and the highest base is the
-    // newest history.
+    // WAL positions are comparable only within one lineage of the data. Consider only the instances
+    // of the newest lineage, which has the highest `data_base`.
     let is_forced = state.needs == FailoverElectionRule::Any;
     let history =
         |status: &PostgresInstanceStatus| (status.data_base, is_forced && status.is_trusted);

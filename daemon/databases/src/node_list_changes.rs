@@ -44,7 +44,8 @@ impl DatabaseConfig {
         self.active.extend(chosen);
     }
 
-    /// Removes reserve and suspended nodes. A vacancy that no node could fill again goes with them.
+    /// Removes these nodes from the reserve and suspended lists. The number of vacancies is capped
+    /// at the number of nodes that remain suspended.
     pub fn remove_spare_nodes(&mut self, nodes: &[u32]) {
         self.reserve.retain(|node| !nodes.contains(node));
         self.suspended.retain(|node| !nodes.contains(node));

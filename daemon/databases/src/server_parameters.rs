@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Names that the agent sets, or that would break a promise. `*` matches at one end.
+/// The PostgreSQL parameters that users may not set, because the agent sets them, or because
+/// failover or security depends on them. A leading or trailing `*` is a wildcard.
 const MANAGED: [&str; 34] = [
     "*_command",
     "*_directories",
@@ -45,7 +46,8 @@ const PRELOADABLE_LIBRARIES: [&str; 2] = ["pg_stat_statements", "auto_explain"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresParameterValue {
     pub value: String,
-    /// Whether the name began with `-`, as Exasol's parameters do.
+    /// Whether the name began with `-`. Clients written for the Exasol database send their
+    /// parameters in that form.
     pub had_dash: bool,
 }
 
@@ -78,7 +80,7 @@ pub fn parse_parameters(
     for (number, entry) in (1..).zip(entries) {
         let had_dash = entry.starts_with('-');
         let malformed = || format!("entry {number} is not of the form name=value");
-        // Exasol has switches without a value.
+        // An Exasol-style parameter with a leading `-` may be a switch without a value.
         let switch = had_dash.then_some((entry, ""));
         let (name, value) = entry.split_once('=').or(switch).ok_or_else(malformed)?;
         let name = name.trim().trim_start_matches('-').to_ascii_lowercase();

@@ -51,8 +51,8 @@ pub enum VolumeOperation {
         version: u32,
         parameters: BTreeMap<String, String>,
     },
-    /// Changes nothing, and prints the reason, or null, why the instance in this directory could
-    /// not start with these parameters together.
+    /// Checks whether the instance in this directory could start with this combination of
+    /// parameters. Prints the reason if it could not, and null otherwise. Changes nothing.
     CheckStart {
         directory: String,
         version: u32,
@@ -79,17 +79,19 @@ pub enum VolumeOperation {
     BackupProgress {
         directory: String,
     },
-    /// Commits on the running primary, and waits until that commit is archived. A restore to a time
-    /// needs a later commit.
+    /// Makes a commit on the running primary, and waits until that commit is archived.
+    /// Point-in-time recovery needs a commit after its target time.
     ArchiveCommit(LocalPostgresInstance),
     /// Changes no data, and prints an `PgUpgradeCheckResult`.
     CheckUpgrade(PgUpgradeOptions),
-    /// Creates a seed directory with the stopped instance's data in a newer version.
+    /// Runs `pg_upgrade` to copy the stopped instance's data into a new data directory of a newer
+    /// PostgreSQL version.
     Upgrade(PgUpgradeOptions),
 }
 
 impl VolumeOperation {
-    /// Whether the operation may run without being a job's logged command.
+    /// Whether the operation only reads, so that a job may run it without first recording it in the
+    /// raft log.
     pub fn is_query(&self) -> bool {
         use VolumeOperation::{
             BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
@@ -131,7 +133,8 @@ pub struct NewDataDirectoryOptions {
 }
 
 impl NewDataDirectoryOptions {
-    /// The options for new data of an existing database, which keeps its password.
+    /// The options for a replacement data directory of an existing database. The stored admin
+    /// password is reused.
     pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
         NewDataDirectoryOptions {
             directory: database.directory_name(),

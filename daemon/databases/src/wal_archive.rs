@@ -1,7 +1,9 @@
-//! The WAL archive of a database: whether it is in use, and when the master must end it.
+//! The WAL archive of a database: whether it is in use, and when the master must stop archiving to
+//! it.
 //!
-//! An archive holds one history of the data. New data, another volume, or a store that was away for
-//! too long end it, and the next backup begins a new one.
+//! An archive covers one continuous lineage of the data. It ends if the data is replaced, if
+//! backups move to another volume, or if the store is unreachable for too long. The next backup
+//! begins a new archive.
 
 use crate::database_config::ResolvedDatabase;
 use crate::database_health::DatabaseHealth;
@@ -17,9 +19,11 @@ pub struct WalArchiveConfig {
     pub volume: String,
     /// The name of pgBackRest's stanza.
     pub name: String,
-    /// The history of the data that the archive belongs to.
+    /// Identifies the lineage of the data that was archived. The archive is in use only while this
+    /// equals the `base` of the database's failover state.
     pub base: u64,
-    /// The database's `backup_end_s` when the archive began. Its first backup changes that.
+    /// The database's `backup_end_s` when the archive began. While the two values are equal, the
+    /// archive has no backup yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_backup_end_s: Option<i64>,
     /// The time at which the master ended the archive, in RFC 3339.
@@ -32,7 +36,8 @@ pub struct WalArchiveConfig {
 #[serde(default)]
 pub struct WalArchiverStatus {
     pub waiting_segments: u64,
-    /// Those of them that this primary wrote. After a failover, most others are duplicates.
+    /// The number of unarchived WAL segments on the current primary's own timeline. After a
+    /// failover, most older segments that wait have already been archived by the former primary.
     pub own_waiting_segments: u64,
     /// The reason why no segment has been archived for a while.
     pub error: Option<String>,
@@ -64,7 +69,7 @@ impl ResolvedDatabase {
             .filter(|archive| archive.base == base && archive.ended.is_none())
     }
 
-    /// The WAL that each instance keeps. A number without a unit counts megabytes.
+    /// The value of `wal_keep_size` in bytes. A number without a unit means megabytes.
     fn wal_keep_bytes(&self) -> u64 {
         let value = self.tuning_parameters().remove("wal_keep_size").unwrap_or_default();
         let megabytes = value.parse::<u64>().ok().map(|count| count.saturating_mul(1 << 20));
@@ -77,8 +82,9 @@ impl DatabaseHealth {
         self.database.active_archive().and(self.primary()?.1.archiver.as_ref())
     }
 
-    /// The archive, if its volume is gone, or if more WAL waits for it than the instances keep
-    /// anyway. Further WAL would fill the primary's disk, and a failover would lose it.
+    /// The WAL archive that the master must stop using, if any. This applies if its volume was
+    /// deleted, or if archiving fails and the backlog exceeds `wal_keep_size`. A larger backlog
+    /// would fill the primary's disk, and a failover would lose it.
     pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
         if self.database.lacks_archive_volume {
             return self.database.active_archive();

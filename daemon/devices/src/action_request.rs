@@ -45,7 +45,7 @@ pub struct PreparedDeviceRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceActionRequest {
-    /// Asks the system to reboot.
+    /// Reboots the operating system with a command over SSH.
     Ssh,
     /// Powers the device off, confirms the power state within `down_s` seconds, then powers it on
     /// and confirms again. Switches the PDU outlets in `feeds`, or uses the BMC if `feeds` is

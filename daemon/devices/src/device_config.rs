@@ -195,8 +195,8 @@ pub struct BmcConnectionSettings {
     pub authority: Option<String>,
     /// The response timeout in seconds.
     pub answer_s: Option<u16>,
-    /// The maximum pause before a denied login is retried, while the BMC restarts after its own
-    /// firmware update.
+    /// The maximum pause before a login that the BMC denied is retried. A firmware job sets this
+    /// while the BMC restarts after its own update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denial_pause_ms: Option<u64>,
 }

@@ -48,7 +48,7 @@ pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
 }
 
 impl<'a> DeviceSelectorResolver<'a> {
-    /// A selector for the parameter `devices`.
+    /// Creates a resolver whose error messages refer to the parameter `devices`.
     pub fn new(devices: &'a DeviceRegistrySection) -> DeviceSelectorResolver<'a> {
         let names = devices.iter().flat_map(|(name, entry)| {
             let all = json_array_strings(&entry["also"]).chain([name.as_str()]);

@@ -7,7 +7,7 @@
 //! a device action.
 //!
 //! An [`action_request`] is one request that changes a device. `reboot_escalation` chooses the
-//! request from the [`machine_status`], and [`restart_watch`] detects whether the machine has
+//! request from the [`machine_status`], and [`restart_detection`] detects whether the machine has
 //! restarted.
 //!
 //! This crate does no I/O. It runs on the request path, so it returns errors and never panics.

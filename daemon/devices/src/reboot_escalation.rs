@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 impl RebootEscalationStep {
     /// Builds the device request for this restart method, given the machine's status.
     ///
-    /// # Errors Returns the reason why this restart method is skipped.
+    /// # Errors
+    /// Returns the reason why this restart method is skipped.
     pub fn to_device_request(
         &self,
         registry: &DeviceRegistry,

@@ -207,7 +207,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
         let declared_s = declaration.declared_deadline_s(state, &self.params);
         let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
-        // Without the nonce, a short pruned record could be recovered from its hash by brute force.
+        // The nonce salts the record's hash, which remains after the record is pruned. Without that
+        // salt, a short record could be recovered from its hash by brute force.
         let stores_nonce =
             redacted.has_commitment || state.feature_level >= feature_level::RECORDED;
         JobSubmission {

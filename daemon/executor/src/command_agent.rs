@@ -309,8 +309,9 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
             && job_function_driver::should_stop_commands(state, self.command_id.0, clock_us)
     }
 
-    /// Whether a cancel or the deadline may stop the command. Device requests are exempt, because
-    /// an interrupted power cycle would leave the machine off. So are commands that undo a step.
+    /// Whether a cancellation or the job's deadline may stop the command. Device requests are
+    /// exempt, because an interrupted power cycle would leave the machine off. Commands that undo
+    /// an earlier step of the job are exempt too.
     pub fn can_be_stopped(&self) -> bool {
         let terms = self.command.as_ref().map(|command| command.terms).unwrap_or_default();
         self.is_in_progress() && !terms.expires && !terms.restores

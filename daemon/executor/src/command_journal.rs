@@ -181,7 +181,8 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
         nonce.filter(|nonce| self.is_attempt_pending(nonce))
     }
 
-    /// The command's status. `is_machine_alive` checks whether a shim is still running.
+    /// The command's status. `is_alive` checks whether the process that supervises the command (the
+    /// shim) is still running.
     pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> CommandJournalStatus<'_> {
         if let Some(end) = &self.ended {
             return CommandJournalStatus::Ended(end);

@@ -134,8 +134,7 @@ impl CommandResultAndOutput {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandState {
-    /// The command's journal records a start attempt, but the supervising shim process has not
-    /// started the program yet.
+    /// The command has not run, and its journal has no pending start attempt.
     NotStarted,
     /// The journal records that the command is about to start (the `intent` line), but the
     /// supervising shim process has not started the program yet.

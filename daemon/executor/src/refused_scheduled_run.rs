@@ -12,7 +12,8 @@ use tiebeam_core::raft_proposal::JobSubmission;
 use tiebeam_core::schedules::{REASON_PREFIX, ScheduledRun};
 use tiebeam_proto::record::Mode;
 
-/// The submission has no parameters, because they were not validated and may hold a secret.
+/// Builds the submission of a scheduled run that failed admission, so that the history records the
+/// refusal. The parameters are omitted, because they were not validated and may hold a secret.
 pub fn refused_run_submission(
     state: &State,
     declaration: &JobDeclaration,

@@ -1,4 +1,5 @@
-//! Completes a call that names a saved plan, from the record of the plan's dry run.
+//! Prepares a call that applies a saved plan, by taking its parameters from the history record of
+//! the plan's dry run.
 
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::JobDeclaration;
@@ -6,11 +7,11 @@ use tiebeam_core::saved_plans::{self, PlanFingerprint, PlanToApply};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
 
-/// Fills in the parameters and the `confirm_within_s` that the call leaves out. Apply compares the
-/// completed call with the planned one.
+/// Copies the parameters and `confirm_within_s` that the call omits from the dry run's record. The
+/// state machine later checks that the completed call equals the planned one.
 ///
 /// # Errors
-/// The record is no plan for this job, or the call lacks a secret parameter.
+/// The record is not a plan for this job, or the call omits a secret parameter.
 pub fn bind_call_to_plan(
     declaration: &JobDeclaration,
     kwargs: &mut JobCallOptions,

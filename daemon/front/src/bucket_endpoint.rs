@@ -1,5 +1,6 @@
-//! The HTTP side of the buckets: below `/files` on the clients' port and socket, and at the root of
-//! `files.listen`. Every node answers, and never redirects.
+//! The HTTP endpoint of the file buckets. It is served below `/files` on the client port and the
+//! unix socket, and at the root of the listener `files.listen`. Every node handles these requests
+//! itself, and never redirects them.
 
 use super::bucket_request::{
     BucketError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
@@ -60,7 +61,8 @@ pub(super) async fn handle_request(
         request_body::discard_up_to(&mut body.incoming, usize::MAX).await;
     }
     let mut response = render_reply(parts, reply);
-    // The console has the same origin, so a browser must never take a file for a page.
+    // Forbid MIME sniffing. The web console shares this origin, so a browser must never render an
+    // uploaded file as a page.
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

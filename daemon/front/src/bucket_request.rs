@@ -9,7 +9,8 @@ use hyper::body::{Body, Incoming};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The protocol's name in the records of uploads and deletions. No client can choose it.
+/// The protocol name that the history shows for bucket uploads and deletions. The server sets it,
+/// so a client cannot forge it.
 pub const FILES_PROTOCOL: &str = "files";
 /// A transfer is given up when no byte has moved for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -23,14 +24,16 @@ pub enum BucketOperation {
 
 pub struct BucketRequest {
     pub operation: BucketOperation,
-    /// Nothing, `BUCKET` or `BUCKET/PATH`. It is decoded, but not validated.
+    /// The requested path, which is empty, `BUCKET` or `BUCKET/PATH`. It is percent-decoded, but
+    /// not validated.
     pub path: String,
     pub credentials: Option<RequestCredentials>,
     /// The scheme of the `Authorization` header, for the record.
     pub scheme: Option<&'static str>,
     /// Whether the request came to `files.listen`.
     pub is_bucketfs_port: bool,
-    /// The context of the job that the request starts, without its caller.
+    /// The call context for the job that the request starts. Its `caller` is unset, because the
+    /// credentials have not been verified yet.
     pub call: RpcCallContext,
 }
 
@@ -60,8 +63,8 @@ impl BucketError {
 #[derive(Debug)]
 pub struct UploadBody {
     pub(crate) incoming: Incoming,
-    /// Whether the rest is worth draining. It is not while the client waits for `100 Continue`, or
-    /// after it has fallen silent.
+    /// Whether the client is still sending the body, so that any unread rest must be drained. False
+    /// while the client waits for `100 Continue`, and after a read has timed out.
     pub(crate) is_arriving: bool,
 }
 

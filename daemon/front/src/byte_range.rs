@@ -24,7 +24,8 @@ fn parse_range(header: &HeaderValue, bytes: u64) -> Option<Range<u64>> {
 }
 
 impl RangeResponseHead {
-    /// `wanted` is the request's `Range` header, and `bytes` the size of the file.
+    /// Builds the status and headers of a response to a download. `wanted` is the request's `Range`
+    /// header, and `bytes` is the file's size.
     pub fn for_range(wanted: Option<&HeaderValue>, bytes: u64) -> RangeResponseHead {
         let wanted = wanted.and_then(|header| parse_range(header, bytes));
         let content_range = wanted.as_ref().map(|range| match range.is_empty() {

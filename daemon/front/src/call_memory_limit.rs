@@ -34,7 +34,8 @@ impl UserCallMemoryTracker {
     /// Checks that the memory limits allow a user to start another call. The check always passes if
     /// no memory is currently charged to the user.
     ///
-    /// # Errors `too_busy`.
+    /// # Errors
+    /// Returns `too_busy` if the user's limit or the limit for all users is reached.
     pub fn check_user_limit(&self, user: &str) -> Result<(), RpcError> {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
         let all = self.total.load(Relaxed);

@@ -1,8 +1,7 @@
 //! `/rest`: the two JSON request formats that clients of the legacy ConfD daemon send.
 //!
 //! The bare format has `method` and `job` keys and returns the result without an envelope. The
-//! enveloped format is JSON-RPC whose method is the name of a job, run as `job_exec`. Used by
-//! `http`.
+//! enveloped format is JSON-RPC whose method is the name of a job, run as `job_exec`.
 
 use super::ApiServerSharedState;
 use super::http_response::{self, HttpResponse};

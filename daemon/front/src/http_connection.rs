@@ -1,5 +1,6 @@
 //! Serves one client connection: identifies the peer, and runs hyper with the server's timeouts.
-//! `listen` and `unix` accept connections, and `request_router` handles their requests.
+//! `tcp_listener` and `unix_listener` accept connections, and `request_router` handles their
+//! requests.
 
 use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
@@ -127,10 +128,11 @@ pub struct HttpConnection {
     pub permit: OwnedSemaphorePermit,
 }
 
-/// Serves requests until either side closes.
+/// Serves requests until either side closes the connection.
 ///
-/// hyper treats the end of the client's stream as a disconnect and drops the request. Otherwise a
-/// client that dies during `job_wait` would count against the limit on waiting calls for minutes.
+/// Half-closed connections are not supported, so hyper drops a request when the client's stream
+/// ends. Otherwise a client that dies during `job_wait` would count against the limit on waiting
+/// calls for minutes.
 pub async fn serve_connection<S>(stream: S, version: HttpVersion, connection: Arc<HttpConnection>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

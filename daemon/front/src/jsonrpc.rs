@@ -4,7 +4,7 @@
 //! echoed unchanged. A call without `id` is a notification, which runs but gets no response. The
 //! calls of a batch run concurrently. A batch over the size limit is refused entirely.
 //!
-//! Used by `request_router` and `ws`, which differ in how they run a single call.
+//! The HTTP and WebSocket handlers both use this module, and differ in how they run a single call.
 
 use super::http_response;
 use super::method_table::{SerializedJsonRpcResponse, error_reply};

@@ -194,7 +194,8 @@ impl ApiServer {
         self.spawn_accept_loop(listener, tcp_listener::ListenerKind::Tls(tls))
     }
 
-    /// Serves the buckets alone, at the paths that BucketFS clients use.
+    /// Serves only the file buckets on `listener`, without the prefix `/files`. Clients of Exasol's
+    /// BucketFS expect those paths.
     pub fn serve_bucketfs(
         &self,
         listener: TcpListener,

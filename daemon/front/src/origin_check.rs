@@ -2,7 +2,7 @@
 //!
 //! Any open web page can make the browser send requests here, and can point a DNS name that it
 //! controls at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a foreign `Host`.
-//! `http` runs this check before any other.
+//! `request_router` runs this check before any other.
 
 use super::api_v1::is_browser_navigation;
 use super::http_response::{self, HttpResponse};

@@ -26,7 +26,7 @@ pub fn request_facts(
     body_bytes: usize,
 ) -> RequestFacts {
     let mut headers = recorded_headers(&parts.headers);
-    // HTTP/2 says `:authority` where HTTP/1.1 says `Host`.
+    // HTTP/2 sends the host in `:authority` instead of the `Host` header.
     let host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
     if let Some(host) = host.or_else(|| Some(parts.uri.authority()?.as_str().as_bytes())) {
         headers.insert("host".to_owned(), sanitize_header_value(strip_userinfo(host)));

@@ -254,8 +254,9 @@ pub(super) async fn authenticate(
     })
 }
 
-/// Returns a redirect or 503 if this node neither runs nor forwards calls of this method class. The
-/// call has not been proposed to raft at that point. Calls on the unix socket are never redirected.
+/// Returns a redirect or 503 if the call needs the master, and this node can neither run nor
+/// forward it. The call has not been proposed to raft at that point. Calls on the unix socket are
+/// never redirected.
 pub(super) fn redirect_to_master(
     connection: &HttpConnection,
     parts: &Parts,

@@ -1,5 +1,5 @@
-//! Parses and runs the body of a JSON-RPC, XML-RPC or `/rest` request, which keeps the `http`
-//! module independent of the protocol.
+//! Parses and runs the body of a JSON-RPC, XML-RPC or `/rest` request. The request router therefore
+//! needs no knowledge of these protocols.
 
 use super::ApiServerSharedState;
 use super::http_response::HttpResponse;
@@ -34,7 +34,7 @@ impl AnyProtocolRpcRequest {
         }
     }
 
-    /// Reads a body of `/rest`.
+    /// Parses the body of a request to the `/rest` endpoint.
     pub fn parse_rest_endpoint_body(
         body: &[u8],
         shared: &ApiServerSharedState,

@@ -53,8 +53,8 @@ pub fn is_login_method(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
-/// The class of a call, which determines the node that may run it. A multicall has the strictest
-/// class among its calls.
+/// Decides whether a call needs the master or may run on any node. A multicall needs the master if
+/// any of its calls does.
 pub fn call_placement(
     shared: &ApiServerSharedState,
     method: &str,
@@ -158,8 +158,8 @@ impl RequestContext {
         let answer = catch_panic(method, calling).await?;
         drop(parameters);
         let bytes = weight(&answer);
-        // Check the limit again, because all calls of a batch are admitted before the first
-        // response is counted.
+        // Check the user's memory limit again now that the response's size is known. All calls of a
+        // batch pass the first check before any of their responses is counted.
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
             open_calls.check_user_limit(self.user_name())?;
         }

@@ -17,8 +17,8 @@ use tiebeam_proto::{Params, RpcError};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-/// The protocol name of calls from `/api/v1`. The service forwards those to the master, because
-/// clients drop their credentials on a redirect.
+/// The protocol name of calls from `/api/v1`. A follower forwards such calls to the master instead
+/// of redirecting them, because clients drop their credentials on a redirect.
 pub const API_V1_PROTOCOL: &str = "api";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,9 +30,9 @@ pub enum AuthMethod {
         /// The token's id, by which `user_logout` revokes it.
         token_id: String,
     },
-    /// A token of `token_create`.
+    /// An API token, issued by the job `token_create`.
     ApiToken {
-        /// The token's id in State.
+        /// The token's id in the replicated state.
         id: String,
         /// The name that its creator gave it.
         name: String,
@@ -237,8 +237,8 @@ pub struct MasterHostAndName {
 
 /// A subscriber's events, pulled one by one.
 ///
-/// The front pulls the next event only after handing the previous one to the connection, so a slow
-/// subscriber costs no memory here. A stream that has fallen behind the retained window yields
+/// The API server pulls the next event only after handing the previous one to the connection, so a
+/// slow subscriber costs no memory here. A stream that has fallen behind the retained window yields
 /// `{"gap": {"from", "to"}}` and continues. It ends when the subscriber has no right to any further
 /// event.
 pub type SubscriberEventStream = BoxStream<'static, Value>;
@@ -274,7 +274,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     }
     /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
     fn method_names(&self) -> Vec<&'static str>;
-    /// The class of a method, which decides where it runs.
+    /// Whether a method runs on any node or only on the master.
     fn method_placement(&self, method: &str) -> RpcMethodPlacement;
     /// The text of `system.methodHelp`; `None` if there is no such method.
     fn method_help(&self, method: &str) -> Option<String>;
@@ -332,7 +332,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
         Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
     }
 
-    /// Serves a request for the buckets. Only an upload reads `body`.
+    /// Serves an HTTP request to the file buckets. Only an upload reads `body`.
     fn handle_bucket_request<'a>(
         &self,
         _request: BucketRequest,
@@ -382,7 +382,8 @@ pub trait DaemonApiService: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }
-    /// Returns the command output for a download code that the `console_code` method issued.
+    /// Returns a command's output for a browser download. `code` identifies and authorizes the
+    /// download, and was issued by the RPC method `console_code`.
     fn download_command_output(
         &self,
         _code: String,
@@ -392,7 +393,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
 }
 
 pub enum WebConsoleLoginCredential {
-    /// A password, or the session that is to be renewed.
+    /// A user name and password, or the credentials of an existing session that is to be renewed.
     Login(RequestCredentials),
     /// A code issued by the `console_code` method.
     Code(String),

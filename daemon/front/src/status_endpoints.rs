@@ -38,7 +38,9 @@ pub fn database_name_from_path(path: &str) -> Option<&str> {
     path.strip_prefix("/db/")?.strip_suffix("/primary").filter(|name| !name.contains('/'))
 }
 
-/// `/db/NAME/primary`. An unknown name is `false` too, because the caller has not logged in.
+/// Serves `/db/NAME/primary`, which is `true` if this node runs the database's primary. An unknown
+/// database also yields `false`, so that a caller without a login cannot learn which databases
+/// exist.
 pub fn database_primary_response(service: &dyn DaemonApiService, path: &str) -> HttpResponse {
     true_or_false_response(
         database_name_from_path(path).is_some_and(|db| service.is_database_primary(db)),

@@ -27,7 +27,7 @@ pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum ListenerKind {
     /// The full API over TLS.
     Tls(Arc<ClientListenerTlsConfig>),
-    /// Only the buckets, over TLS.
+    /// Serves only the file buckets, over TLS.
     BucketFs(Arc<ClientListenerTlsConfig>),
     /// Metrics in plain HTTP.
     Metrics,
@@ -117,9 +117,9 @@ fn admit_tcp_connection(
     });
 }
 
-/// Sets `TCP_NODELAY`, because responses are small and latency matters. Also enables keepalive to
-/// detect vanished clients, because no timer in this crate may close a connection with an open
-/// request.
+/// Sets `TCP_NODELAY`, because responses are small and latency matters. Also enables TCP keepalive.
+/// No timeout closes a connection while a request is open, so only keepalive detects a client that
+/// vanishes during one.
 fn set_socket_options(stream: &TcpStream) {
     let set = stream
         .set_nodelay(true)

@@ -64,11 +64,10 @@ pub struct ClientListenerTlsConfig {
 }
 
 impl ClientListenerTlsConfig {
-    /// Creates a state that serves `chain` (leaf first). Client certificates are requested
+    /// Creates a configuration that serves `chain` (leaf first). Client certificates are requested
     /// according to `mode` and verified against `client_ca`.
     ///
     /// # Errors
-    ///
     /// [`ServerTlsConfigError`] if the arguments do not form a valid configuration.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,

@@ -1,8 +1,9 @@
-//! Turns an accepted TCP stream into a TLS connection, for a client or for a peer.
+//! Turns an accepted TCP stream into a TLS connection, for a client or for another cluster node.
 //!
 //! The handshake runs in the connection's task, within the [`HANDSHAKE`] timeout, and needs a
-//! handshake permit. A plain-HTTP client gets a one-line error. A peer connection is handed to the
-//! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
+//! handshake permit. A plain-HTTP client gets a one-line error. A connection from another node is
+//! handed to the peer acceptor before it takes a permit and before any cryptography. Called by
+//! `tcp_listener`.
 
 use super::ApiServerSharedState;
 use super::http_connection::{HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints};

@@ -3,8 +3,8 @@
 //!
 //! This module owns `<journal>/<job>/<key>/` and the file `journal` in it. The file holds
 //! checksummed JSON lines, which are appended under an exclusive lock and synced.
-//! [`tiebeam_executor::journal`] defines their meaning and the allowed transitions. This module
-//! neither starts nor signals processes.
+//! [`tiebeam_executor::command_journal`] defines their meaning and the allowed transitions. This
+//! module neither starts nor signals processes.
 
 use super::{CommandRunnerError, procfs::ProcessIdentity};
 use std::{
@@ -79,7 +79,8 @@ impl CommandDir {
         self.folder.join("output.end")
     }
 
-    /// The file with the checked result of the program, until that is in the log.
+    /// The file that holds the program's validated JSON result. It is removed once the result is in
+    /// the raft log.
     pub fn result_path(&self) -> PathBuf {
         self.folder.join("result")
     }
@@ -95,7 +96,8 @@ impl CommandDir {
         self.folder.join("launch")
     }
 
-    /// The file with the shim's standard error, which has only panics.
+    /// The file that captures the standard error of the shim (the command's supervisor process),
+    /// such as a panic message.
     pub fn shim_stderr_path(&self) -> PathBuf {
         self.folder.join("shim")
     }

@@ -27,10 +27,11 @@ use zeroize::Zeroizing;
 pub const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// Default time between SIGTERM and SIGKILL, microseconds.
 pub const STOP_GRACE_US: u64 = 10_000_000;
-/// Size limit of standard input. A request body has at most 1 MiB, and a stored secret or file part
-/// has less.
+/// Size limit of a command's standard input. The input comes from an API request, a stored secret
+/// or a part of a file, each of which has at most 1 MiB.
 pub const STDIN_BYTES_MAX: usize = 4 << 20;
-/// Size limit of a frame's JSON part. Its arguments and environment come from one request body.
+/// Size limit of the JSON in the request to the shim. The JSON consists mostly of the command's
+/// arguments and environment, which come from one API request.
 const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone)]
@@ -140,7 +141,8 @@ pub struct CommandStartRequest {
     pub job: String,
     /// The command's key, which identifies it within the job.
     pub key: String,
-    /// The epoch of the requesting master. It is recorded but never compared.
+    /// The epoch of the master that requested the command. The journal stores it for information
+    /// only.
     pub epoch: u64,
     /// The digest of the command's arguments, from its intent entry in the log. Reusing a key with
     /// a different digest is an error.

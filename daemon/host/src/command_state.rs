@@ -22,7 +22,8 @@ use tiebeam_executor::command_journal::CommandJournalStatus;
 use tiebeam_proto::report;
 use tiebeamd_store::durable_file::sync_folder_io;
 
-/// The command's state. Appends `lost` to the journal if its shim vanished.
+/// Returns the command's state. If its shim (supervisor process) exited without a result, this
+/// kills the leftover processes and appends a `lost` line to the journal.
 pub(super) fn resolve_command_state(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,

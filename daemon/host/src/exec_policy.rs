@@ -107,7 +107,8 @@ impl NodeCommandPolicy {
         self.authorize_program_as(argv, None)
     }
 
-    /// The same for a given user.
+    /// Authorizes running `argv` as the OS user `user`, under the rules for a caller's command.
+    /// Returns the program's path, and the uid and gid to switch to, if any.
     ///
     /// # Errors
     /// The policy forbids the program or the user, or one of them does not exist.

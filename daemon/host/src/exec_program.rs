@@ -150,8 +150,8 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     let name = CString::new(account.name.as_str()).map_err(error_context("the user's name"))?;
     let uid = Uid::from_raw(account.uid);
     let gid = Gid::from_raw(account.gid);
-    // A program opens `/dev/stdin`, `/dev/stdout` and `/dev/stderr` anew, which needs the right to
-    // these two pipes.
+    // Give the new user ownership of the input and output pipes. Otherwise the program could not
+    // open `/dev/stdin`, `/dev/stdout` or `/dev/stderr`.
     for pipe in [io::stdin().as_fd(), io::stdout().as_fd()] {
         fchown(pipe, Some(account.uid), None).map_err(error_context("the owner of the pipes"))?;
     }

@@ -308,7 +308,8 @@ impl LocalCommandRunner {
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
     }
 
-    /// The file into which a command of the daemon's own program writes its result.
+    /// The path of a command's result file. A command that runs a `tiebeamd` subcommand writes its
+    /// JSON result there.
     pub fn program_result_path(&self, job: &str, key: &str) -> Result<PathBuf, CommandRunnerError> {
         Ok(self.command_dir(job, key)?.result_path())
     }
@@ -331,7 +332,8 @@ impl LocalCommandRunner {
     /// Removes a program's result from the disk, after it has reached the log.
     pub fn remove_program_result(&self, job: &str, key: &str) {
         if let Ok(dir) = self.command_dir(job, key) {
-            // A leftover is removed together with the command's journal.
+            // Ignore errors. A file that remains is removed later, together with the command's
+            // journal.
             let _ = fs::remove_file(dir.result_path());
         }
     }
@@ -551,8 +553,8 @@ fn stop_command(dir: &CommandDir) -> Result<(), CommandRunnerError> {
     if !summary.has_active_attempt() {
         return Ok(());
     }
-    // Write the marker before reading the journal. A starting shim writes the journal before
-    // reading the marker, so at least one side sees the other's write.
+    // Write the stop marker file before reading the journal. A starting shim writes the journal
+    // before it looks for the marker, so at least one side sees the other's write.
     let path = dir.stop_marker_path();
     let marker = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
     // Stop the command even if the marker could not be written, for example on a full disk. The

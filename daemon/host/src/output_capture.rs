@@ -19,18 +19,18 @@ use zeroize::Zeroizing;
 pub const EXCERPT_BYTES: usize = 32 << 10;
 /// The replacement for a secret in an output.
 const REDACTED: &[u8] = b"[secret]";
-/// Shorter values are not redacted, because they would match in almost any output.
+/// The minimum length of a secret that is redacted. A shorter one would match in almost any output.
 const SECRET_BYTES_MIN: usize = 4;
-/// Shorter lines of an input are not redacted individually, because scripts contain many such short
-/// words.
+/// The minimum length at which a single line of a secret is redacted on its own. A secret input may
+/// be a script, whose short lines would match ordinary output.
 const LINE_BYTES_MIN: usize = 8;
 /// The size of the pieces in which a long secret is matched. A secret is split if it has at least
 /// twice this size. Splitting keeps the buffer small, and keeps the cost per output byte about the
 /// same for a 4 MiB secret as for a password.
 const PIECE_BYTES: usize = 4 << 10;
-/// The number of bits in the hash of a secret's first four bytes, which indexes the prefix filter.
-/// The filter must reject most positions in the output even for a 1 MiB input, whose 14,000 lines
-/// of key material each count as a secret.
+/// The size, in bits, of an index into the prefix filter, a table that tells whether a secret may
+/// start with four given bytes. The table must stay sparse even for a 1 MiB key file, whose 14,000
+/// lines each count as a secret.
 const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a byte stream, including secrets that span several chunks.
@@ -174,7 +174,8 @@ pub(crate) struct OutputCapture {
     end_path: PathBuf,
     redactor: Redactor,
     digest: Sha256,
-    /// The configured limit. `limit` drops below it when the disk is full.
+    /// The configured maximum size of the output file. `limit` is the effective maximum, which is
+    /// lowered when the disk is full.
     configured_limit: u64,
     limit: u64,
     stored_bytes: u64,

@@ -1,7 +1,8 @@
-//! The private folder of one run of a plug-in: its `HOME`, its `TMPDIR` and its result.
+//! The private folder of one run of a plug-in: its `HOME`, its `TMPDIR` and its result file.
 //!
-//! The folder itself stays the daemon's, so the program can write the result file but cannot
-//! replace it. The shim keeps that file open, and so never follows a link.
+//! The daemon's user owns the folder itself, so the program can write the result file but cannot
+//! replace it. The shim reads the result through a descriptor that it opened beforehand, so it
+//! never follows a symbolic link.
 
 use crate::command_spec::OsAccount;
 use crate::sandbox::Sandbox;
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::plugin::RESULT_BYTES_MAX;
 use zeroize::Zeroizing;
 
-/// Removes the folder when it is dropped.
+/// The private folder of one plug-in run. Dropping this value removes the folder.
 pub(crate) struct PluginRunFolder {
     path: PathBuf,
     result: File,
@@ -26,7 +27,8 @@ fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
 /// Removes a run's folder, also if the program has made directories in it read-only.
 pub fn remove_run_folder(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
-        // Root needs no rights, and so never changes a mode in a program's folder.
+        // Make the directories writable and try again. Root skips this, because it ignores
+        // permissions and must not change modes in a folder that the program controls.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !getuid().is_root() => {
             let mut folders = vec![path.to_owned()];
             while let Some(folder) = folders.pop() {
@@ -43,7 +45,8 @@ pub fn remove_run_folder(path: &Path) -> io::Result<()> {
 
 impl PluginRunFolder {
     pub fn create(sandbox: &Sandbox, account: &OsAccount) -> io::Result<PluginRunFolder> {
-        // A restored cluster may use a job's id again.
+        // Remove any old folder at this path. The path contains the job's id, and a cluster that
+        // was restored from a backup may reuse ids.
         let _ = remove_run_folder(&sandbox.run_folder);
         create_folder(&sandbox.run_folder, 0o711)?;
         let result =
@@ -59,7 +62,8 @@ impl PluginRunFolder {
         Ok(folder)
     }
 
-    /// Reads one byte more than a result may have.
+    /// Reads the result file, up to one byte beyond the size limit, so that the caller can detect
+    /// an oversized result.
     pub fn read_result(&self) -> io::Result<Zeroizing<Vec<u8>>> {
         let mut bytes = Zeroizing::new(Vec::new());
         (&self.result).take(RESULT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
@@ -69,7 +73,7 @@ impl PluginRunFolder {
 
 impl Drop for PluginRunFolder {
     fn drop(&mut self) {
-        // The daemon removes a leftover later.
+        // Ignore errors, because the daemon later removes any run folder that is left.
         let _ = remove_run_folder(&self.path);
     }
 }

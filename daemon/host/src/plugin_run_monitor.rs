@@ -1,4 +1,5 @@
-//! The shim's part in a plug-in's run: the run's folder, its limits and its result.
+//! Monitors a plug-in's run inside the shim (its supervisor process). It creates the run's folder,
+//! enforces the resource limits and stores the result.
 
 use crate::command_journal::CommandDir;
 use crate::command_spec::LaunchSpec;

@@ -193,7 +193,8 @@ fn parse_cgroup_dir(mounts: &str, own: &str) -> Option<PathBuf> {
         let mount = fields.next()?;
         (kind.split(' ').next() == Some("cgroup2")).then_some((root, mount))
     })?;
-    // The mount may show only a part of the hierarchy (a container).
+    // Make the cgroup's path relative to the mount's root. In a container, only a subtree of the
+    // cgroup hierarchy is mounted.
     let below = Path::new(own).strip_prefix(root).ok()?;
     let mount = mount.replace("\\040", " ");
     Some(Path::new(&mount).join(below))

@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use tiebeam_proto::plugin::{ProgramResult, RESULT_BYTES_MAX};
 
 const KEYS: [&str; 4] = ["output", "error", "warnings", "merge"];
-/// The record of a job nests a program's output a few levels deeper, and must stay readable.
+/// Maximum nesting depth of a program's JSON result. The job's record adds a few levels around the
+/// result, and must still be parsable.
 const NESTING_MAX: usize = 32;
 const MESSAGE_CHARS_MAX: usize = 1000;
 const WARNINGS_MAX: usize = 20;
@@ -23,7 +24,7 @@ fn sanitize_message(redactor: &mut Redactor, text: &str) -> String {
     redact_text(redactor, text).chars().map(printable).take(MESSAGE_CHARS_MAX).collect()
 }
 
-/// The keys that lead to each value that contains a secret.
+/// Returns the path, as a list of keys, of each value in `members` that contains a secret.
 fn find_secret_paths(
     redactor: &mut Redactor,
     members: &Map<String, Value>,
@@ -61,7 +62,8 @@ fn redact_value(redactor: &mut Redactor, value: Value) -> Value {
     }
 }
 
-/// Whether every client can take the value. XML-RPC has no integer above `i64::MAX`.
+/// Whether the value is nested at most `depth` levels deep and has no integer above `i64::MAX`,
+/// which XML-RPC cannot represent.
 fn fits_client_limits(value: &Value, depth: usize) -> bool {
     match value {
         Value::Number(number) => number.is_i64() || number.is_f64(),
@@ -75,10 +77,11 @@ fn fits_client_limits(value: &Value, depth: usize) -> bool {
     }
 }
 
-/// An empty file is no result. Secrets are replaced in all but `merge`.
+/// Parses and validates the JSON result that a program wrote. Returns `None` for an empty file.
+/// Secrets are redacted in every field except `merge`, the patch for the configuration.
 ///
 /// # Errors
-/// The fault of the result, without any of its values.
+/// A message that explains why the result is invalid. It quotes none of the result's values.
 pub(crate) fn parse_result(
     bytes: &[u8],
     may_merge: bool,

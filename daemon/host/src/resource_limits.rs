@@ -1,6 +1,7 @@
-//! Measures a plug-in's processes against its limits.
+//! Checks the memory use and process count of a running plug-in against its limits.
 //!
-//! The shim measures, because the limits of a cgroup need `DelegateSubgroup` of systemd 254.
+//! The shim polls `/proc` instead of setting cgroup limits. Those would need the `DelegateSubgroup`
+//! option, which requires systemd 254.
 
 use crate::sandbox::Sandbox;
 use std::fs;
@@ -8,10 +9,11 @@ use std::time::Duration;
 
 pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A file of `/proc/PID` and its lines for anonymous, shared and swapped memory. Mapped files are
-/// left out, because the kernel can drop them.
+/// The name of a file in `/proc/PID`, and the names of its fields for anonymous, shared and swapped
+/// memory. Memory-mapped files are not counted, because the kernel can evict their pages.
 type MemorySource = (&'static str, [&'static str; 3]);
-/// It is quick, but counts the pages of a forked process again.
+/// The resident set size (RSS) is cheap to read, but counts pages that forked processes share once
+/// per process.
 const RESIDENT: MemorySource = ("status", ["RssAnon", "RssShmem", "VmSwap"]);
 const PROPORTIONAL: MemorySource = ("smaps_rollup", ["Pss_Anon", "Pss_Shmem", "SwapPss"]);
 

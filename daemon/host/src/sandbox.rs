@@ -1,8 +1,8 @@
-//! Confines a plug-in's program with Landlock: it reads all but the hidden folders, and writes only
-//! to its own and to those that it has declared.
+//! Confines a plug-in's program with Landlock. The program can read everything except the hidden
+//! folders, and can write only to its own folders and to those that the plug-in declares.
 //!
-//! Landlock can only allow. So a folder is hidden by allowing everything beside it, on each level
-//! from the root down to it.
+//! Landlock has no deny rules. To hide a folder, this module allows all its siblings, and the
+//! siblings of each of its ancestors.
 
 use landlock::{
     ABI, Access, AccessFs, BitFlags, CompatLevel, Compatible, PathBeneath, PathFd, Ruleset,
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Later versions also restrict `ioctl` on devices, which reading programs such as smartctl need.
+/// The Landlock ABI version whose access rights are enforced. Later versions also restrict `ioctl`
+/// on devices, which would break read-only tools such as smartctl.
 const RIGHTS_OF: ABI = ABI::V3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,7 +34,8 @@ pub fn is_landlock_available() -> bool {
     ruleset.handle_access(AccessFs::from_all(ABI::V1)).and_then(Ruleset::create).is_ok()
 }
 
-/// Skips a path that cannot be opened, because the program could not open it either.
+/// Adds a Landlock rule that grants `rights` at and below `path`. A path that cannot be opened is
+/// skipped, because the program could not open it either.
 fn add_path_rule(
     rules: &mut RulesetCreated,
     path: &Path,
@@ -64,7 +66,8 @@ impl Sandbox {
     ) -> Result<(), RulesetError> {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
-            // A rule for a link would be one for its target, which may be hidden.
+            // Skip hidden folders and symbolic links. A rule for a link would apply to its target,
+            // which may be hidden.
             if entry.file_type().is_ok_and(|kind| kind.is_symlink()) || self.hidden.contains(&path)
             {
                 continue;
@@ -77,8 +80,9 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Builds the rules, which needs the daemon's own user. With `scopes_signals` the program
-    /// cannot signal the daemon or other runs that have the same user.
+    /// Builds the Landlock rules. Call this before switching to the program's user, because the
+    /// paths must be opened with the daemon's permissions. With `scopes_signals`, the program
+    /// cannot signal the daemon or other plug-in runs that have the same user.
     pub(crate) fn build_rules(&self, scopes_signals: bool) -> Result<RulesetCreated, RulesetError> {
         let all = AccessFs::from_all(RIGHTS_OF);
         let mut ruleset = Ruleset::default().handle_access(all)?;
@@ -86,7 +90,8 @@ impl Sandbox {
             ruleset = ruleset.scope(Scope::Signal)?;
         }
         let mut rules = ruleset.create()?;
-        // Interpreters list the folders on their way, and a name is no secret.
+        // Allow listing every directory. Interpreters list directories while they search for
+        // modules, and file names are not secret.
         add_path_rule(&mut rules, Path::new("/"), AccessFs::ReadDir.into())?;
         self.allow_reading_except_hidden(&mut rules, Path::new("/"))?;
         let own = [self.home(), self.temporary_folder(), self.result_file(), "/dev/null".into()];

@@ -209,8 +209,8 @@ impl<'a> CommandSupervisor<'a> {
         let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
         claim_start_attempt(dir, nonce, &tree)?;
         // From here on the journal records that the program may run, so every exit path must write
-        // a result. The code above touches only the journal, because the directory could belong to
-        // another start attempt.
+        // a result. No other file in the command's directory may be written before this point,
+        // because until now another start attempt could own that directory.
         crash_point("shim.running");
         let _ = writeln!(io::stdout(), "{RUNNING}");
         if dir.stop_marker_path().exists() {
@@ -405,7 +405,8 @@ impl<'a> CommandSupervisor<'a> {
         let exit = self.exit.map(|(exit, _)| exit);
         let (status, signal) = exit.map_or((None, None), |exit| (exit.status, exit.signal));
         let captured = self.capture.finish();
-        // A job shows remarks in place of the status, but leftovers do not explain a failure.
+        // Put a failing exit status or signal before the note on leftover processes. A job shows
+        // this text instead of the exit status, and the note alone would not explain the failure.
         let rest = rest.map(|rest| match (status, signal) {
             (Some(status @ 1..), _) => format!("exit status {status}; {rest}"),
             (_, Some(signal)) => format!("ended by signal {signal}; {rest}"),
@@ -561,7 +562,8 @@ fn append_result_with_retry(dir: &CommandDir, end: CommandExitDetails) {
         LockedCommandJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
-        // If the directory was removed, no process waits for the result.
+        // Give up if the command's directory was removed, because no process waits for the result
+        // then.
         let is_gone = !dir.folder.exists();
         if is_gone || begun.elapsed() >= APPEND_RETRY_LIMIT {
             let _ = writeln!(io::stderr(), "{}", error.format_with_sources());

@@ -130,7 +130,9 @@ pub(crate) fn write_value_sealing_secrets(
             None if crate::path_permits::may_reveal_secret(run, &at) => {
                 run.set_secret(&at, &given)?
             }
-            // Without a new revision, the caller would learn that a guess is right.
+            // The caller may not read this secret, so create a revision even if the value is
+            // unchanged. Otherwise a missing revision would reveal that the caller guessed the
+            // secret.
             None => run.replace_secret(&at, &given)?,
         }
     }
@@ -163,8 +165,8 @@ pub(crate) fn apply_patch(
     Ok(())
 }
 
-/// Refuses a value that would create an overlong config path. A diff repeats the path of each
-/// value, so one long key above many values would take gigabytes.
+/// Refuses a value that would create an overlong config path. A diff repeats the full path for
+/// every value, so a very long key with many values below it could produce a diff of gigabytes.
 fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
     if bytes > VALUE_PATH_BYTES_MAX {
         return Err(JobError::failed(format!(
@@ -225,8 +227,9 @@ pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
     places.iter().filter(|place| !covered(place)).cloned().collect()
 }
 
-/// Re-roots `value` from `path` to `covered`, by wrapping it in the maps between them or by
-/// descending into it.
+/// Returns `value`, which is to be written at `path`, as seen from the path `covered`. If `covered`
+/// is an ancestor of `path`, the value is wrapped in maps. If it is a descendant, that part of the
+/// value is extracted.
 fn reroot_value(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);

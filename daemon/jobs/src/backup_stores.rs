@@ -1,4 +1,5 @@
-//! Remote volumes as stores of backups, for the groups `storage` and `database`.
+//! Looks up the remote volumes (directories or S3 buckets) that store database backups, and lists
+//! their contents. Shared by the `storage` and `database` jobs.
 
 use crate::data_volumes::{VolumeOperationClient, is_online};
 use crate::{JobError, Run};
@@ -20,7 +21,8 @@ pub(crate) fn remote_volumes(state: &State) -> BTreeMap<String, DirectoryOrS3Vol
     parse_config_entries(&state.config, &[SECTION])
 }
 
-/// The remote volume that one of two parameters names: the first by name, the second by id.
+/// Finds the remote volume that a job selects, by name in the parameter `name_field` or by id in
+/// `id_field`.
 pub(crate) fn find_remote_volume(
     state: &State,
     params: &Params,
@@ -36,7 +38,8 @@ pub(crate) fn find_remote_volume(
     found.ok_or_else(|| RpcError::invalid(id_field, "no remote volume has this number"))
 }
 
-/// pgBackRest speaks S3 only over TLS.
+/// Whether the volume can store backups. An `http://` volume cannot, because pgBackRest requires
+/// TLS for S3.
 pub(crate) fn can_hold_backups(volume: &DirectoryOrS3Volume) -> bool {
     !volume.url.starts_with("http://")
 }
@@ -48,19 +51,21 @@ pub(crate) fn remote_volume_operation(
     VolumeOperation::Store { remote_volume: volume.to_owned(), operation }
 }
 
-/// An online node of any database, which is likely to have pgBackRest, or else the master.
+/// Chooses a node to run pgBackRest on. It is an online node of any database, because such a node
+/// is likely to have pgBackRest installed. The master is the fallback.
 pub(crate) fn node_with_pgbackrest(run: &Run) -> u32 {
     let databases = database_config::databases(&run.state()).into_values();
     let mut nodes = databases.flat_map(|database| database.config.active);
     nodes.find(|node| is_online(run, *node)).unwrap_or(run.master_node_id())
 }
 
-/// Sends requests that need no data volume.
+/// Returns a client for operations on a backup store, which involve no local data volume.
 pub(crate) fn backup_store_client(run: &Run) -> VolumeOperationClient<'_> {
     VolumeOperationClient { run, disk: "", volume: "" }
 }
 
-/// Lists a store from one node. The inner error is the store's, and the outer one the node's.
+/// Asks `node` to list the backups on the remote volume `volume`. The outer error means that the
+/// node could not be queried, and the inner error that it could not read the volume.
 pub(crate) async fn list_stored_backups(
     run: &Run,
     node: u32,

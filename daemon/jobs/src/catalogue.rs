@@ -209,11 +209,12 @@ pub fn find_available_job(state: &State, name: &str) -> Option<&'static Job> {
     built_in.or_else(|| plugin_declarations::find_plugin_job(&state.config, name))
 }
 
-/// The definition with which a scheduled job runs. A plug-in's job keeps the version of the
-/// revision on which it was scheduled.
+/// Finds the definition that a scheduled job must run with. For a plug-in's job, that is the
+/// plug-in version that was installed when the job was scheduled.
 ///
 /// # Errors
-/// The definition for which the job was admitted is gone.
+/// The job no longer exists in this release, or its plug-in has changed since the job was
+/// submitted.
 pub fn definition_for_scheduled_job(
     state: &State,
     live: &tiebeam_core::Job,
@@ -227,7 +228,9 @@ pub fn definition_for_scheduled_job(
     let found = plugin_declarations::find_plugin_job(state.base_config_of(live), name);
     let is_admitted =
         |job: &&Job| job.declaration.plugin.is_some_and(|own| own.plugin == *admitted);
-    // A stale plan moves the job to a newer revision after its program has run.
+    // If the job's changes conflicted after its program had run, the job is planned again on a
+    // newer config revision. That revision may have another plug-in version, so fall back to the
+    // version that ran.
     let has_run = !live.commands.is_empty();
     let rebased =
         || plugin_declarations::find_job_by_plugin_version(admitted, name).filter(|_| has_run);
@@ -243,7 +246,8 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
     let path = declaration.bucket_param.and_then(|name| params.get(name)?.as_str());
     let bucket = path.map(bucket_files::bucket_of);
-    // Whoever can put a plug-in's archive can run programs, so only administrators may.
+    // Restrict the plug-in bucket to administrators, because uploading a plug-in amounts to running
+    // arbitrary programs.
     let is_for_administrators = bucket == Some(bucket_files::PLUGIN_BUCKET);
     let groups =
         if is_for_administrators { JobDeclaration::READ.groups } else { declaration.groups };
@@ -267,7 +271,8 @@ pub fn rights_with_permit_scope(
 ) -> RequiredJobRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
-    // Most changes of the configuration are not by permit, and their log entries stay small.
+    // Omit the permit scope from a configuration job that no permit covers. That is the common
+    // case, and omitting the scope keeps its raft log entry small.
     let scope = scope.filter(|it| !it.permits.is_empty() || declaration.group != "configuration");
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

@@ -1,5 +1,5 @@
-//! Looks up data volumes and sends requests about them to nodes, for the groups `storage` and
-//! `database`.
+//! Looks up data volumes, and runs operations on them through the nodes. Shared by the `storage`
+//! and `database` jobs.
 
 use crate::{CommandRequest, JobError, Run, node_selector};
 use serde::de::DeserializeOwned;
@@ -22,12 +22,13 @@ pub(crate) const OWNER: Param = Param::optional(
     "a user id and a group id, which are only recorded (default: [500, 500])",
 );
 
-/// A parameter of ConfD that has no meaning here.
+/// Declares a parameter that is accepted and ignored, so that scripts for the legacy ConfD daemon
+/// keep working.
 pub(crate) const fn ignored_legacy_param(name: &'static str) -> Param {
     Param::optional(name, ParamType::Object, IGNORED)
 }
 
-/// Adds a warning for each given parameter that was declared by [`ignored_param`].
+/// Adds a warning for each parameter that the caller gave and that is declared as ignored.
 pub(crate) fn warn_about_ignored_params(run: &Run, declared: &[Param]) {
     for param in declared.iter().filter(|p| p.about == IGNORED && run.param(p.name).is_some()) {
         run.warn(format!("`{}` is ignored: it has no meaning for PostgreSQL", param.name));
@@ -44,7 +45,7 @@ pub(crate) fn owner_param(params: &Params) -> Result<[u32; 2], RpcError> {
     owner.ok_or_else(|| RpcError::invalid("owner", "give two numbers, such as [500, 500]"))
 }
 
-/// The bytes of a mandatory size parameter.
+/// Parses a mandatory size parameter, such as `16 GiB`, into bytes.
 pub(crate) fn size_param(params: &Params, field: &str) -> Result<u64, RpcError> {
     let bytes = params.get(field).and_then(Value::as_str).and_then(parse_size);
     bytes.ok_or_else(|| RpcError::invalid(field, "give a number with a unit, such as 16 GiB"))
@@ -83,7 +84,8 @@ pub(crate) fn volume_job_targets(
         .with_config_dependency(state, &[database_config::VOLUMES_SECTION, &name]))
 }
 
-/// The volume that one of two parameters names: the first by name, the second by id.
+/// Finds the data volume that a job selects, by name in the parameter `name_field` or by id in
+/// `id_field`.
 pub(crate) fn find_volume(
     state: &State,
     params: &Params,
@@ -145,12 +147,12 @@ impl<'a> VolumeOperationClient<'a> {
         VolumeNodeRequest { disk: self.disk.to_owned(), volume: self.volume.to_owned(), operation }
     }
 
-    /// Declines the job because of a fact about one node.
+    /// Builds a `Declined` error whose message is the node's name followed by `why`.
     pub(crate) fn decline(&self, node: u32, why: impl std::fmt::Display) -> JobError {
         JobError::Declined(format!("{}: {why}", self.run.state().node_name(node)))
     }
 
-    /// Asks a node a question that changes nothing. Any failure declines the job.
+    /// Runs a read-only operation on a node, and parses its response. Any failure declines the job.
     pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         node: u32,
@@ -165,7 +167,8 @@ impl<'a> VolumeOperationClient<'a> {
         serde_json::from_value(response).map_err(|error| self.decline(node, error))
     }
 
-    /// Runs an operation as a command with the key `VERB-nNODE`.
+    /// Runs an operation on a node as an at-most-once command. The key that identifies the command
+    /// within the job is `<verb>-n<node>`.
     pub(crate) async fn run_command(
         &self,
         verb: &str,

@@ -1,5 +1,6 @@
-//! A job's access to one database: its health, its failover steps, and waits for its instances.
-//! The jobs on nodes and devices use it too, so it is outside the group `database`.
+//! A job's handle to one database. It reads the database's health, proposes failover steps, and
+//! waits for the instances. Jobs on nodes and devices use it too, so it is outside the `database`
+//! module.
 
 use crate::{JobError, Run};
 use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseStepProposal};
@@ -34,7 +35,8 @@ impl<'a> DatabaseHandle<'a> {
         self.with_timeout_s(timeout_s)
     }
 
-    /// The newest configuration and status.
+    /// Returns the database's current configuration and the status of its instances. Fails if the
+    /// database was deleted.
     pub(crate) async fn health(&self) -> Result<DatabaseHealth, JobError> {
         let health = self.run.world().databases().health(self.name.clone()).await;
         let health = health.filter(|health| health.database.config.id == self.id);
@@ -45,8 +47,8 @@ impl<'a> DatabaseHandle<'a> {
         self.run.state().node_name(node)
     }
 
-    /// Proposes a step that was decided in `epoch`. The caller checks in State whether it was
-    /// applied.
+    /// Proposes a failover step to raft. The state machine ignores the step unless the database is
+    /// still in `epoch`, so the caller must check the replicated state for its effect.
     pub(crate) async fn propose_step(
         &self,
         epoch: u32,
@@ -68,7 +70,8 @@ impl<'a> DatabaseHandle<'a> {
         problems.join(". ")
     }
 
-    /// Polls until `is_done` holds. `goal` completes the sentence "NAME has not …" of a timeout.
+    /// Polls the database's health until `is_done` returns true. `goal` is a phrase such as
+    /// "started" for the timeout message "NAME has not started".
     pub(crate) async fn wait_until(
         &self,
         goal: &str,
@@ -99,7 +102,8 @@ impl<'a> DatabaseHandle<'a> {
     }
 }
 
-/// Fails a wait whose change was taken back by another job.
+/// Fails with a conflict unless the database's `running` setting has this value. A waiting job uses
+/// this to detect that another job has started or stopped the database.
 pub(crate) fn ensure_desired_run_state(
     health: &DatabaseHealth,
     running: bool,
@@ -114,7 +118,8 @@ pub(crate) fn ensure_desired_run_state(
 /// Whether the database takes writes. Fails if another job has stopped it.
 pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
-    // An older status may come from a primary that `db_stop` is about to stop.
+    // Ignore a primary's status that predates the current configuration. That primary may still be
+    // about to stop because of an earlier `db_stop`.
     let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
     Ok(is_current && health.run_state() == DatabaseRunState::Running)
 }
@@ -124,7 +129,8 @@ pub(crate) fn has_serving_primary(health: &DatabaseHealth) -> Result<bool, JobEr
     Ok(takes_writes(health)? || health.is_primary_disk_full())
 }
 
-/// Turns `Declined` into `Failed`, because `Declined` tells callers that nothing was done.
+/// Turns `Declined` into `Failed`, for an error that occurs after the job has changed something.
+/// `Declined` would tell callers that nothing was done.
 pub(crate) fn declined_to_failed(error: JobError) -> JobError {
     match error {
         JobError::Declined(why) => JobError::Failed(why),

@@ -12,11 +12,13 @@ use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
-/// A job waits this long for a standby or an election, and with `force` for a switchover.
+/// Seconds that a job waits for a standby to catch up or for an election to end. A forced job also
+/// waits at most this long for a switchover.
 const BRIEF_WAIT_S: u64 = 30;
 const STANDBY_POLL_MS: u64 = 250;
 
-/// The request to restart one instance. Apply takes it once, however often it is proposed.
+/// A request to restart one PostgreSQL instance. It carries a sequence number, so the state machine
+/// applies it only once even if it is proposed repeatedly.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct PostgresRestartRequest {
     pub node: u32,
@@ -30,7 +32,7 @@ pub(crate) struct PostgresRestartRequest {
 /// The end of an [`PostgresRestartRequest`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PostgresRestartResult {
-    /// The winner of the newest election.
+    /// The node that won the database's most recent primary election.
     pub primary: u32,
     /// Whether the instance runs again. Otherwise it has failed, or its node has gone away.
     pub is_back: bool,
@@ -91,7 +93,8 @@ impl PostgresRestartRequest {
             )));
         }
         let has_failed = self.start_error(health).is_some();
-        // Without synchronous standbys, an election cannot end without the old primary.
+        // Stop waiting if the instance failed to start and no standby is going to take over.
+        // Without synchronous standbys, no new primary can be elected while the old one is down.
         if has_failed && (self.prefer.is_none() || state.quorum.is_empty()) {
             return Ok(true);
         }
@@ -122,7 +125,8 @@ impl PostgresRestartRequest {
         Ok(result.primary)
     }
 
-    /// Runs a switchover once in the job. Fails unless the preferred standby wins.
+    /// Runs the switchover and memoizes the new primary, so that a rerun of the job does not repeat
+    /// it. Fails unless the preferred standby becomes the primary.
     pub(crate) async fn switch_to_preferred(
         self,
         database: &DatabaseHandle<'_>,
@@ -144,7 +148,8 @@ fn write_outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> O
     if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
         return None;
     }
-    // A primary without its daemon cannot switch over, but its synchronous standbys can replace it.
+    // Find the standbys that could take over. A primary whose daemon does not report cannot switch
+    // over, but its synchronous standbys can replace it by failover.
     let is_standby = |node: &u32| health.role(*node) == PostgresInstanceRole::Standby;
     let standbys = match health.primary() {
         Some(_) => health.switchover_candidates(),
@@ -166,14 +171,16 @@ pub(crate) struct NodeDatabaseEvacuation<'a> {
     pub node: u32,
     /// Whether the node's PostgreSQL goes down too, and not only its daemon.
     pub stops_instances: bool,
-    /// Completes the message of a refusal. `None` turns each refusal into a warning.
+    /// The advice that is appended to the error if a database would become unavailable. With
+    /// `None`, the job is forced and only warns.
     pub remedy: Option<&'a str>,
 }
 
 impl NodeDatabaseEvacuation<'_> {
     fn affected_database_handles(&self) -> Vec<DatabaseHandle<'_>> {
         let state = self.run.world().latest_state();
-        // A node of a lower level could not read the step of a switchover.
+        // Skip all databases until the cluster's feature level supports switchovers. A node with an
+        // older version could not read a switchover's raft log entry.
         if state.feature_level < feature_level::DATABASE_CHANGES {
             return Vec::new();
         }
@@ -204,7 +211,9 @@ impl NodeDatabaseEvacuation<'_> {
         write_outage_reason(health, self.node, &self.run.state().node_name(self.node))
     }
 
-    /// Waits briefly for an election or a standby that is on its way. Returns the newest health.
+    /// Declines the job if this database would take no writes while the node is down, or only warns
+    /// if the job is forced. An unforced job first waits briefly for a running election or a
+    /// standby that is catching up. Returns the database's current health.
     async fn check_database_stays_writable(
         &self,
         database: &DatabaseHandle<'_>,
@@ -252,8 +261,9 @@ impl NodeDatabaseEvacuation<'_> {
         Ok(names)
     }
 
-    /// Checks all databases, and then moves each primary to a standby. A standby on a node of
-    /// `next` is the last choice, because that node goes down soon, too.
+    /// Checks that all databases stay writable, and then switches each primary on this node over to
+    /// a standby. Standbys on the nodes in `next` are the last choice, because the job takes those
+    /// nodes down next.
     pub(crate) async fn move_primaries_away(&self, next: &[u32]) -> Result<(), JobError> {
         let names = self.check_all_stay_writable().await?;
         let is_forced = self.remedy.is_none();

@@ -1,7 +1,8 @@
 //! The interfaces through which a job function reaches everything outside itself.
 //!
-//! A job touches no file, clock or network, so tests and the simulation can run it twice and
-//! compare the plans. The daemon implements these traits. Tests override parts of `stub`.
+//! A job function never accesses files, clocks or the network directly, so tests and the simulation
+//! can run it twice and compare the results. The daemon implements these traits. Tests start from
+//! the defaults in `stub`.
 
 #[cfg(any(test, feature = "stub"))]
 pub mod stub;
@@ -34,7 +35,8 @@ use tiebeam_proto::timeline::Seen;
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
 pub struct CommandRequest {
     /// The key that identifies the command, such as `run-n12` or `restart-n11`. The key must be
-    /// unique within the job, and must not be derived from a counter.
+    /// unique within the job. It must not come from a counter, because a rerun of the job function
+    /// must produce the same key.
     pub key: String,
     /// The node that runs the command.
     pub node: u32,
@@ -72,7 +74,8 @@ pub struct CommandRequest {
     /// An operation on a data volume to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Box<VolumeNodeRequest>>,
-    /// Makes `argv` the program of a plug-in, which the node unpacks and isolates.
+    /// The plug-in that `argv` belongs to, if any. The node unpacks the plug-in's archive and runs
+    /// `argv` in a sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plugin: Option<Box<PluginCommand>>,
     /// A step of a template's rollout to perform instead of running `argv`.
@@ -85,12 +88,14 @@ pub struct CommandRequest {
     pub terms: DeviceCommandFlags,
 }
 
-/// One run of a plug-in's program. The node adds its own name and the plug-in's configuration.
+/// A request to run a plug-in's program once. The executing node adds its own name and the
+/// plug-in's configuration to the program's input.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct PluginCommand {
     pub plugin: String,
     pub archive: FileDigestAndSize,
-    /// The program's standard input, without `node` and `config`.
+    /// The JSON object for the program's standard input. The executing node adds the keys `node`
+    /// and `config`.
     pub input: Params,
     /// The names of the secret parameters.
     pub secret_params: Vec<String>,
@@ -100,7 +105,8 @@ pub struct PluginCommand {
     pub processes: u64,
 }
 
-/// One step of a rollout. The node takes the template and its values from the job's base revision.
+/// A request to run one step of a template's rollout on a node. The node reads the template and its
+/// values from the config revision at which the job started.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct TemplateRolloutStepRequest {
     pub name: String,
@@ -110,7 +116,8 @@ pub struct TemplateRolloutStepRequest {
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.
 const SECRET_NAMES: [&str; 5] = ["PASS", "PIN", "SECRET", "TOKEN", "KEY"];
-/// Values that are too common in output to reveal a secret.
+/// Values of environment variables that are not redacted from a command's output, because they are
+/// too common to be secrets.
 const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// A number with up to this many digits, such as a port, is not treated as a secret.
 const NUMBER_DIGITS_MAX: usize = 5;
@@ -141,7 +148,8 @@ pub struct SealedSecret {
     pub digest: String,
 }
 
-/// A secret that is derived, not stored.
+/// The hash and nonce of a secret that the daemon derives from its key. The secret itself is never
+/// stored.
 #[derive(Clone, Debug)]
 pub struct DerivedSecretHashAndNonce {
     /// The hex SHA-256 of the secret. The replicated state stores this hash, and `user_init` checks
@@ -277,13 +285,14 @@ pub trait World: Send + Sync {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
-    /// The result that the program of an ended command wrote, if it wrote one.
+    /// Returns the structured result that the program of the finished command `key` wrote, such as
+    /// a plug-in's output and config patch. The result is empty if the program wrote none.
     fn command_program_result(
         &self,
         key: &str,
     ) -> BoxFuture<'static, Result<ProgramResult, JobError>>;
-    /// The running job's own entry in the latest replicated state. `None` for a job that completes
-    /// in a single log entry.
+    /// The running job's own entry in the latest replicated state. Returns `None` for a short job,
+    /// which is submitted and finished in a single raft log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
@@ -293,7 +302,7 @@ pub trait World: Send + Sync {
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
-    /// Stores a value that does not follow from the job's inputs, so that every rerun of the job
+    /// Stores a nondeterministic value, such as a probe result, so that every rerun of the job
     /// function sees the same value. Returns the stored value. The first write wins.
     ///
     /// # Errors
@@ -351,8 +360,9 @@ pub trait SecretsAccess: Send + Sync {
     fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce;
-    /// The secret itself that `derive` stands for, for a job that must also seal it or hand it to a
-    /// command. Every run of the job gets the same value.
+    /// Returns the plaintext of the secret whose hash `derive` returns. A job needs the plaintext
+    /// to encrypt it or to pass it to a command. Every rerun of the job function gets the same
+    /// value.
     fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError>;
     /// Checks a certificate before it is used.
     fn check_certificate(
@@ -370,14 +380,15 @@ pub trait HistoryAccess: Send + Sync {
     /// The record of the job that created this config revision. `None` for a cluster's first
     /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-    /// Runs `reading` on a thread where it may block. The number of concurrent readers is limited.
+    /// Runs the closure `reading` with a history reader, on a thread where it may block. The number
+    /// of concurrent readers is limited.
     fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The lowest job sequence number that can belong to the current account with this user name.
     /// Earlier jobs belong to a previous account of the same name.
     fn account_first_job_sequence(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError>;
-    /// The last successful job before this one that had the same name and parameters.
+    /// The most recent successful job before `job` that had the same name and parameters.
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
     /// The configuration at a revision that is still retained.
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
@@ -398,8 +409,8 @@ pub trait ClusterAccess: Send + Sync {
     /// Whether a node is online. The result ignores suspension, which is stored in the
     /// configuration.
     fn node_state(&self, node: u32) -> MemberLiveness;
-    /// Whether the master has heard from a node after this cluster time. A dead node still counts
-    /// as `online` for a moment.
+    /// Whether the master has heard from the node after the cluster time `since_us`. This check is
+    /// stricter than `node_state`, which reports a dead node as online for a moment.
     fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool;
     /// When a node booted, if known, as RFC 3339.
     fn node_boot_time(&self, node: u32) -> Option<String>;
@@ -413,8 +424,8 @@ pub trait ClusterAccess: Send + Sync {
         revision: u64,
         timeout_s: u64,
     ) -> BoxFuture<'static, bool>;
-    /// Returns a description of the daemon process on `node`. Also restarts that daemon if its run
-    /// id equals the argument `ending`.
+    /// Returns a description of the daemon process on `node`. If `ending` is the id of that
+    /// process, the daemon is also told to restart.
     fn query_or_restart_daemon(
         &self,
         node: u32,
@@ -422,9 +433,9 @@ pub trait ClusterAccess: Send + Sync {
     ) -> BoxFuture<'static, Option<DaemonProcessInfo>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
-    /// The error of the master's last attempt at a background task. With `kind` set to `held`, the
-    /// task is returning the device `subject` to service. With `feed`, it is delivering the
-    /// notification feed `subject`.
+    /// The error of the master's last attempt at a background task. If `kind` is "held", the task
+    /// returns the device named `subject` to service. If `kind` is "feed", the task delivers the
+    /// notification feed named `subject`.
     fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
     /// slow the cluster.
@@ -461,7 +472,7 @@ pub trait ProbeAndImageStoreAccess: Send + Sync {
 pub trait DatabaseAccess: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
     fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>>;
-    /// Asks a node a question about a volume. Nothing is written to the raft log.
+    /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
     fn query_volume_on_node(
         &self,
         node: u32,
@@ -477,28 +488,31 @@ pub trait DatabaseAccess: Send + Sync {
     fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
 }
 
-/// The bytes of the buckets' files and plug-ins, which State does not hold.
+/// Access to the contents of bucket files and plug-in archives. The replicated state holds only
+/// their metadata.
 pub trait BucketFileAccess: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
     fn store_on_majority(
         &self,
         bytes: Vec<u8>,
     ) -> BoxFuture<'static, Result<FileDigestAndSize, JobError>>;
-    /// Whether the master has no copy of this file, and got none from the nodes that answer.
+    /// Whether the master lacks the file's content, and could not fetch it from any reachable node.
     fn is_file_unavailable(&self, path: &str) -> bool;
-    /// Asks a node whether it has stored every listed file. A node that does not answer has not.
+    /// Asks a node whether it stores the content of every bucket file in the replicated state.
+    /// Returns false if the node does not respond.
     fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool>;
     /// Checks a plug-in's archive, and returns its declaration.
     fn read_plugin_manifest(
         &self,
         archive: FileDigestAndSize,
     ) -> BoxFuture<'static, Result<PluginManifest, JobError>>;
-    /// Asks a node whether it would run a plug-in. Returns the system user, or the reason why not.
+    /// Asks a node whether it can run a plug-in. Returns the OS user that would run the plug-in, or
+    /// the reason why the node refuses.
     fn query_plugin_system_user(
         &self,
         node: u32,
         plugin: String,
     ) -> BoxFuture<'static, Result<String, String>>;
-    /// The port of the master's `files.listen`.
+    /// The port on which the master serves bucket files, from its setting `files.listen`.
     fn bucketfs_port(&self) -> Option<u16>;
 }

@@ -97,8 +97,8 @@ impl From<CommandGiveUpReason> for JobError {
     }
 }
 
-/// Converts a validation error that arose after the call was admitted, because the replicated state
-/// has changed since.
+/// Converts a parameter validation error into a job failure. A check that passed at submission can
+/// fail in the job function, because the replicated state may have changed since.
 impl From<RpcError> for JobError {
     fn from(error: RpcError) -> JobError {
         JobError::Failed(error.with_hint())

@@ -86,12 +86,13 @@ impl Run {
         world.history().read_history(Box::new(move |history| function(&self, history)))
     }
 
-    /// Whether this job is a dry run of a job that acts on nodes or devices.
+    /// Whether this is a dry run of an act, which is a job that acts on nodes or devices.
     pub fn is_action_dry_run(&self) -> bool {
         self.world().own_job().is_some_and(|job| job.record.is_preview())
     }
 
-    /// The job's id. It is empty for a job that completes in a single log entry.
+    /// The job's id. The id is empty for a short job, which is submitted and finished in a single
+    /// raft log entry.
     pub fn job_id(&self) -> String {
         self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
     }
@@ -307,7 +308,8 @@ impl Run {
         self.register_derived_secret(field, purpose, subject, None)
     }
 
-    /// Derives a secret that is embedded in a string. `form` contains `{}` in place of the secret.
+    /// Works like `derive_output_secret`, but the caller receives the secret inside a longer
+    /// string, such as a token. `form` is that string, with `{}` in place of the secret.
     pub fn derive_templated_secret(
         &self,
         field: &str,
@@ -363,9 +365,9 @@ impl Run {
         serde_json::from_value(value).map_err(unreadable)
     }
 
-    /// Checks that a job function which ran to completion requested every command that its earlier
-    /// executions recorded. If a command is missing, the job's code has changed, and the result
-    /// does not describe what was done.
+    /// Checks that this execution of the job function requested every command that its earlier
+    /// executions started. A missing command means that the job's code has changed between
+    /// executions, so the result would not describe what ran on the nodes.
     fn check_commands_replayed(&self) -> Result<(), JobError> {
         match self.shared.world.find_unreplayed_command(&self.lock_requested_command_keys()) {
             None => Ok(()),

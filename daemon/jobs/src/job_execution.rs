@@ -1,4 +1,5 @@
-//! Calls a job's function, with the rules for dry runs and saved plans that all acts share.
+//! Calls a job's function. For an act (a job that acts on nodes or devices), a dry run also records
+//! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
 use crate::plugin_run;
 use crate::{Job, JobError, Run};
@@ -48,8 +49,10 @@ fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
     Ok((job.declaration.targets)(&run.state(), run.caller_and_time(), run.params())?)
 }
 
-/// Checks that an act which applies a plan still has the planned targets. A rerun of an act that
-/// has begun is not checked, because a conflict says that nothing was done.
+/// Fails with a conflict if the job applies a saved dry run and its targets have changed since.
+/// Only acts (jobs that act on nodes or devices) are checked. The check is skipped once the job has
+/// started a command or memoized a value, because the outcome `conflict` promises that nothing was
+/// done.
 fn check_planned_targets(job: &Job, run: &Run) -> Result<(), JobError> {
     let Some(live) = run.world().own_job() else { return Ok(()) };
     let has_begun = !live.commands.is_empty() || !live.recorded.is_empty();

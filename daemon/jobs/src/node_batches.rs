@@ -103,14 +103,16 @@ impl JobResultOnNode {
     }
 }
 
-/// The last line of a failed program's log, unless the node has a reason of its own.
+/// Returns the last non-empty output line of a failed command, for use in an error message. Returns
+/// `None` if the record has the node's own explanation in `evidence`.
 pub(crate) fn failed_command_last_line(record: &CommandRecord) -> Option<String> {
     let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
     let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;
     Some(line.chars().filter(|c| !c.is_control()).take(LAST_LINE_CHARS_MAX).collect())
 }
 
-/// The `result` value for a command that has no record.
+/// The value of `result` in a node's output, for a command that ended with an error instead of a
+/// command record.
 fn error_result_name(error: &JobError) -> &'static str {
     match error {
         JobError::NotRun(_) => "not_run",

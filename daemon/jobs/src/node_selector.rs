@@ -45,7 +45,8 @@ pub(crate) fn nodes_from_selectors(
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
 }
 
-/// The targets of a job that acts on the nodes in the parameter `field`, or on all nodes.
+/// Resolves the nodes that a job acts on from the parameter `field`. Selects all nodes if the
+/// parameter is absent.
 pub(crate) fn job_targets_from_nodes(
     state: &State,
     params: &Params,
@@ -59,7 +60,8 @@ pub(crate) fn job_targets_from_nodes(
     Ok(JobTargets::from_nodes(nodes))
 }
 
-/// The targets of a job that uses [`select_active_nodes`] with the parameter `nodes`.
+/// Resolves the nodes that a job acts on from the parameter `nodes`. Leaves out suspended nodes, as
+/// [`select_active_nodes`] does.
 pub(crate) fn active_node_targets(
     state: &State,
     _: CallingUserAndTime<'_>,
@@ -77,7 +79,8 @@ pub(crate) fn resolve_node_subset(state: &State, wanted: &Value) -> Option<Vec<u
     resolve_selectors(&members, wanted).ok().filter(|chosen| chosen.len() < members.len())
 }
 
-/// The entries of the nodes that match one of the selectors. A selector may match none.
+/// Returns the config entries of the nodes that match any of the selectors. A selector that matches
+/// no node is not an error.
 pub(crate) fn nodes_matching_any(state: &State, selectors: &[String]) -> BTreeMap<u32, Value> {
     let mut members = node_entries_from_state(state);
     let chosen = selectors.iter().flat_map(|one| matching_nodes(&members, one).unwrap_or_default());
@@ -161,7 +164,7 @@ pub(crate) fn format_nodes_with_verb(nodes: &[u32]) -> String {
     format!("{} {verb}", format_nodes(nodes))
 }
 
-/// The nodes that one selector names, or why there are none.
+/// Returns the nodes that one selector matches, or an error message if it matches none.
 fn matching_nodes(members: &BTreeMap<u32, Value>, selector: &str) -> Result<Vec<u32>, String> {
     let shown: String = selector.chars().take(64).collect();
     if selector == "all" {

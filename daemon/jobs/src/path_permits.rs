@@ -1,4 +1,5 @@
-//! Permits for paths of the configuration: which calls they cover, and what their holders may see.
+//! Checks path permits, which delegate the right to run config jobs on specific config paths. This
+//! module decides which calls such a permit authorizes, and which values its holder may read.
 
 use crate::Run;
 use serde_json::Value;
@@ -7,7 +8,7 @@ use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::{ConfigPath, State};
 
-/// The jobs that a permit for paths can allow.
+/// The jobs that a permit for config paths can authorize.
 pub(crate) const JOBS: [&str; 8] = [
     "config_get",
     "config_set",
@@ -18,7 +19,8 @@ pub(crate) const JOBS: [&str; 8] = [
     "config_blame",
     "config_undo",
 ];
-/// These jobs have no parameter `path`, and keep to the holder's paths by themselves.
+/// The jobs that have no parameter `path` to check at submission. Their job functions restrict
+/// themselves to the paths that the caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
 fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
@@ -53,7 +55,8 @@ pub(crate) fn covering_permits(
     JobPermitScope { permits, ..JobPermitScope::default() }
 }
 
-/// The outermost paths to which the job is confined. `None` for an administrator.
+/// Returns the config paths on which the caller's permits allow `job`, without paths that lie below
+/// another one. Returns `None` for an administrator, who needs no permit.
 pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
     let state = run.state();
     if state.may_issue_permits(run.caller()) {
@@ -64,7 +67,8 @@ pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
     Some(crate::app_section_writes::outermost_paths(paths))
 }
 
-/// Whether the caller could read the secret at this path.
+/// Whether the caller may read the plaintext of the secret at this config path, as an administrator
+/// or through a permit with `reveal`.
 pub(crate) fn may_reveal_secret(run: &Run, at: &ConfigPath) -> bool {
     let state = run.state();
     let reveals =

@@ -1,4 +1,5 @@
-//! Finds the record behind a plan's id, for saved dry runs and for firmware updates alike.
+//! Looks up a plan in the job history by the id of the job that created it. A plan is either a
+//! saved dry run or a firmware update plan.
 
 use crate::environment_traits::HistoryAccess;
 use serde_json::Value;
@@ -6,25 +7,28 @@ use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
-/// The job that takes its own plans in the parameter `plan`.
+/// The name of the job that creates firmware update plans, and applies the plan given in its
+/// parameter `plan`.
 pub const FIRMWARE_UPDATE: &str = "firmware_update";
 /// The parameters for applying a firmware plan. All others are for creating a plan.
 pub(crate) const FIRMWARE_APPLY_PARAMS: [&str; 7] =
     ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 
-/// The record of the job `id`, if that job ended ok and made a plan of either kind.
+/// Returns the record of job `id` if that job succeeded and was a dry run or created a firmware
+/// update plan.
 pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>> {
     let is_plan = |record: &Arc<JobRecord>| record.mode == Mode::DryRun || is_firmware_plan(record);
     history.job_record(id).filter(|record| record.outcome == Some(Outcome::Ok)).filter(is_plan)
 }
 
-/// The parameters for applying that a firmware plan's call had. Only a dry run with `unseen` has
-/// any.
+/// Returns the parameters of a plan's job that control how the plan is applied, such as `batch`.
+/// Only a dry run with `unseen: true` has such parameters, because a call that only plans rejects
+/// them.
 pub fn firmware_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
     record.parameters.iter().filter(|(name, _)| FIRMWARE_APPLY_PARAMS.contains(&name.as_str()))
 }
 
-/// Whether the record lists the firmware that an update would write.
+/// Whether the record belongs to a `firmware_update` job whose output is an update plan.
 pub fn is_firmware_plan(record: &JobRecord) -> bool {
     let output = record.result.result_output.as_ref();
     *record.name == *FIRMWARE_UPDATE && output.is_some_and(|output| output["next"].is_string())

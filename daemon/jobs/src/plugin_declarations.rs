@@ -1,7 +1,7 @@
-//! Turns the entry of a plug-in into job definitions like those of the built-in jobs.
+//! Converts a plug-in's config entry into job definitions like those of the built-in jobs.
 //!
-//! A declaration borrows its texts for the life of the process. So each version of a plug-in is
-//! converted once and never freed, which costs about the size of its `plugin.yaml`.
+//! A job declaration holds `&'static str` references. Each version of a plug-in is therefore
+//! converted once and leaked, which costs about as much memory as its `plugin.yaml`.
 
 use crate::error::JobError;
 use crate::job_definition::Job;
@@ -19,7 +19,8 @@ use tiebeam_proto::plugin::{PluginJob, PluginJobKind, PluginParam, PluginParamTy
 
 static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
 
-/// The time that a job has beyond `timeout_s`, for its locks and its batches.
+/// Seconds that are added to a plug-in job's `timeout_s` to get the job's deadline. The margin
+/// covers waiting for locks and running the nodes in batches.
 const DEADLINE_MARGIN_S: u64 = 3600;
 
 const NODES: Param = Param::optional(
@@ -83,7 +84,8 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         since_level: feature_level::PLUGINS,
         ..JobDeclaration::ACT
     };
-    // `job_execution` runs a plug-in's job from its declaration, and never calls this function.
+    // The field `run` is a placeholder. `job_execution` runs a plug-in's job from its declaration,
+    // and never calls this closure.
     Job { declaration, run: |_| Box::pin(async { Err(JobError::failed("it has no function")) }) }
 }
 
@@ -97,7 +99,7 @@ fn build_job_definitions(name: &str, entry: PluginEntry) -> &'static [Job] {
     Vec::from_iter(jobs.into_iter().map(declare)).leak()
 }
 
-/// The jobs of a plug-in. There are none if it is not installed.
+/// Returns the job definitions of a plug-in, or an empty slice if the plug-in is not installed.
 pub(crate) fn jobs_of_plugin(config: &ConfigTree, plugin: &str) -> &'static [Job] {
     let Some(archive) = plugins::plugin_archive(config, plugin) else { return &[] };
     let mut known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -106,7 +108,9 @@ pub(crate) fn jobs_of_plugin(config: &ConfigTree, plugin: &str) -> &'static [Job
     known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
 }
 
-/// Warns of the jobs with which another group can change what a template writes into its files.
+/// Warns if the template reads `app/PLUGIN` and the plug-in lets additional user groups run a job
+/// that modifies those values. Members of these groups could then control the content of the
+/// template's files.
 pub(crate) fn warn_if_plugin_feeds_template<'a>(
     run: &Run,
     plugin: &str,
@@ -127,7 +131,8 @@ pub(crate) fn warn_if_plugin_feeds_template<'a>(
     }
 }
 
-/// The job of a version that this process has seen, even if it is no longer installed.
+/// Looks up a job in a specific version of a plug-in. Finds any version that this daemon process
+/// has loaded, even one that is no longer installed.
 pub(crate) fn find_job_by_plugin_version(
     version: &PluginVersion,
     name: &str,

@@ -1,4 +1,5 @@
-//! Runs a job of a plug-in: one command on each of its nodes, or on the first that is online.
+//! Runs a plug-in's job. Depending on the job's declaration, its program runs on every selected
+//! node or only on the first one that is online.
 
 use crate::app_section_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
 use crate::environment_traits::PluginCommand;
@@ -16,7 +17,8 @@ use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::plugin::{PluginJobKind, ProgramResult};
 
-/// The declared nodes that the caller has chosen, with the suspended ones.
+/// Returns the nodes that both the plug-in's job declaration and the parameter `nodes` select.
+/// Suspended nodes are included.
 fn selected_plugin_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>, JobError> {
     let selectors = json!(job.spec.node_selectors());
     let declared = node_selector::nodes_from_selectors(run, "nodes", &selectors)
@@ -30,7 +32,8 @@ fn selected_plugin_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>
     Ok(nodes)
 }
 
-/// The targets that a saved plan binds. A job that runs once may run on any of these nodes.
+/// Returns the nodes and config entries that a dry run records, so that applying it later can
+/// detect changes. A job that runs on only one node lists all candidate nodes.
 pub(crate) fn plugin_job_targets(
     run: &Run,
     job: &InstalledPluginJob,
@@ -77,7 +80,8 @@ fn build_request(
     })
 }
 
-/// Returns the node's result, and the rest of what the program wrote.
+/// Runs the plug-in's program on one node. Returns the node's result, and the program's remaining
+/// structured result, such as its config patch.
 async fn run_on_node(
     run: Run,
     request: CommandRequest,
@@ -111,7 +115,9 @@ async fn run_on_node(
     (end, Some(written))
 }
 
-/// Writes the program's patch, unless a secret in it would be stored in clear.
+/// Applies the merge patch that the plug-in's program returned to `app/PLUGIN`. Fails if the patch
+/// puts a secret at a path that no schema marks as secret, because the value would be stored in
+/// plaintext.
 fn merge_into_config(run: &Run, plugin: &str, written: ProgramResult) -> Result<(), JobError> {
     let Some(patch) = written.merge.filter(|patch| !patch.is_empty()) else { return Ok(()) };
     let patch = Value::Object(patch);

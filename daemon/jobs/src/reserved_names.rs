@@ -26,7 +26,8 @@ const REPLACED: [(&str, &str); 12] = [
     ("node_suggest", "device_status"),
 ];
 
-/// The prefixes of reserved families of jobs.
+/// Reserved prefixes of job names. Any name with such a prefix is reserved, unless a job with that
+/// name exists.
 const FAMILIES: [&str; 5] = [
     "firmware_action_",
     "firmware_image_",
@@ -35,8 +36,8 @@ const FAMILIES: [&str; 5] = [
     "remote_volume_",
 ];
 
-/// ConfD's jobs that Tiebeam does not have, each with a hint. A name that ends with `_` is a
-/// prefix, and the first match counts.
+/// The jobs of ConfD's API that Tiebeam does not implement, each with a hint for the error message.
+/// A name that ends with `_` is a prefix. The first matching entry applies.
 const UNSUPPORTED: [(&str, &str); 22] = [
     ("affinity_reset", "use node_modify"),
     ("bucketfs_add", ONE_BUCKETFS),

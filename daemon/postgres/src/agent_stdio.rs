@@ -1,4 +1,5 @@
-//! The agent's standard input and output. Each has a thread, so a hung daemon blocks nothing.
+//! The agent's connection to the daemon, over standard input and output. Each pipe has its own
+//! thread, so that a hung daemon cannot block the agent.
 
 use std::io::{BufRead, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -73,13 +74,15 @@ impl AgentDaemonPipes {
             *last == status && sent.elapsed() < HEARTBEAT_INTERVAL
         };
         if !self.last_status.as_ref().is_some_and(is_known) {
-            // If the daemon does not read, the next heartbeat repeats the status.
+            // Drop the status if the queue to the daemon is full. The next heartbeat sends it
+            // again.
             let _ = self.statuses.try_send(status.clone());
             self.last_status = Some((status, Instant::now()));
         }
     }
 
-    /// Pauses briefly during a long action, and keeps both pipes going.
+    /// Waits up to 10 ms for input from the daemon, and sends a heartbeat if one is due.
+    /// Long-running actions call this in their wait loops.
     pub(crate) fn wait_with_heartbeat(&mut self) {
         self.receive(Duration::from_millis(10));
         if let Some((status, _)) = self.last_status.clone() {

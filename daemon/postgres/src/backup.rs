@@ -19,13 +19,13 @@ use tiebeam_databases::wal_archive::WalSegment;
 
 /// The file in an instance's directory with the percentage that the running backup has copied.
 pub(crate) const PROGRESS_FILE: &str = "backup.progress";
-/// A commit that writes WAL and changes no data.
+/// An SQL statement that writes a commit record to the WAL without changing any data.
 pub(crate) const MARKER_COMMIT: &str = "SELECT pg_logical_emit_message(true, 'tiebeam', '')";
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The primary on this node.
+/// The PostgreSQL primary that runs on this node.
 pub(crate) struct LocalPostgresPrimary {
     root: PathBuf,
     sockets: PathBuf,
@@ -33,10 +33,11 @@ pub(crate) struct LocalPostgresPrimary {
     programs: PostgresPrograms,
 }
 
-/// A commit that a standby has acknowledged, if commits wait for one.
+/// The time and WAL segment of a dummy commit. With synchronous replication, a standby has
+/// acknowledged the commit.
 struct BackupMarkerCommit {
     time_us: i64,
-    /// The name of the segment that holds it.
+    /// The name of the WAL segment that contains the commit.
     segment: String,
 }
 
@@ -63,7 +64,8 @@ impl LocalPostgresPrimary {
         command
     }
 
-    /// Commits, and closes the commit's segment so that it is archived now.
+    /// Writes a dummy commit and switches to a new WAL segment, so that PostgreSQL archives the
+    /// commit immediately.
     fn commit_and_switch_wal(&self) -> Result<BackupMarkerCommit, String> {
         let statements = format!(
             "SET synchronous_commit = on;\n{MARKER_COMMIT} \\gset\n\
@@ -131,7 +133,7 @@ impl LocalPostgresPrimary {
             return Ok(());
         }
         let error = parse_last_error(&notes).unwrap_or_else(|| status.to_string());
-        // The cause of WAL that does not arrive is only in the server's log.
+        // If pgBackRest says that WAL was not archived, only PostgreSQL's log has the cause.
         let logged =
             || parse_last_error(&crate::server_log::read_newest_log_tail(&self.root.join("log")));
         match error.contains("was not archived").then(logged).flatten() {
@@ -194,14 +196,15 @@ impl LocalPostgresPrimary {
     }
 }
 
-/// The whole percent in a line such as `backup file … (16MB, 45.12%) checksum …`.
+/// Extracts the integer part of the percentage from a pgBackRest log line such as `backup file …
+/// (16MB, 45.12%) checksum …`.
 fn parse_progress_percent(line: &str) -> Option<&str> {
     let (before, _) = line.rsplit_once("%)")?;
     let (percent, _) = before.rsplit(' ').next()?.split_once('.')?;
     percent.bytes().all(|byte| byte.is_ascii_digit()).then_some(percent)
 }
 
-/// Sets one annotation, given as `key=value`.
+/// Sets one pgBackRest annotation on a backup. `note` has the form `key=value`.
 pub(crate) fn set_backup_annotation(
     pgbackrest: &PgBackRest,
     (archive, label): (&str, &str),
@@ -212,7 +215,8 @@ pub(crate) fn set_backup_annotation(
         .map(drop)
 }
 
-/// Removes backups with the WAL that only they need. The archive goes with its last backup.
+/// Removes backups, and the WAL that no other backup needs. If no backup remains, the entire
+/// archive (pgBackRest stanza) is deleted.
 pub(crate) fn remove_backups(
     pgbackrest: &PgBackRest,
     listing: &BackupListing,
@@ -221,7 +225,8 @@ pub(crate) fn remove_backups(
 ) -> Result<(), String> {
     let in_archive = listing.backups.iter().filter(|backup| backup.archive == archive);
     let (removed, kept): (Vec<_>, Vec<_>) = in_archive.partition(|one| labels.contains(&one.label));
-    // An archive that could not be read is listed without backups, and must not count as empty.
+    // Count the backups again before deleting anything. `listing` omits the backups of an
+    // unreadable archive, which would then look empty and be deleted.
     if crate::backup_listing::count_backups(pgbackrest, archive)? != removed.len() + kept.len() {
         return Err(format!("the archive {archive} has backups that Tiebeam cannot list"));
     }
@@ -230,11 +235,13 @@ pub(crate) fn remove_backups(
     }
     if kept.is_empty() {
         run_pgbackrest(&mut pgbackrest.stanza_command("stop", archive))?;
-        // `--force` skips the look at a server, which this archive no longer has.
+        // `--force` skips pgBackRest's check of the PostgreSQL server, which no longer exists for
+        // this archive.
         let mut delete = pgbackrest.stanza_command("stanza-delete", archive);
         return run_pgbackrest(delete.args(["--force", "--pg1-path=/nonexistent"])).map(drop);
     }
-    // pgBackRest removes WAL only with a retention. This one keeps that of every full backup.
+    // pgBackRest expires WAL only if a retention is set. Set it to the number of remaining full
+    // backups, so that all of them keep their WAL.
     let is_full = |backup: &&&StoredBackup| backup.prior.is_none();
     let mut full_count = kept.iter().chain(&removed).filter(is_full).count();
     for backup in removed.iter().rev() {

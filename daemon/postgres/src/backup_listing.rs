@@ -1,6 +1,7 @@
-//! Reads the backups of a store from pgBackRest's `info`.
+//! Lists the backups in a backup store by running `pgbackrest info`.
 //!
-//! Tiebeam's facts about a backup are pgBackRest's annotations, so any cluster can read them.
+//! Tiebeam stores its own metadata about a backup as pgBackRest annotations. Any cluster with
+//! access to the store can therefore read it.
 
 use crate::pgbackrest::{PgBackRest, run_pgbackrest};
 use serde::Deserialize;
@@ -10,7 +11,7 @@ use std::process::Command;
 use tiebeam_databases::backup_catalog::{BackupListing, BackupWalCoverage, StoredBackup};
 use tiebeam_databases::wal_archive::WalSegment;
 
-/// The status of an archive that cannot be read.
+/// pgBackRest's status code for an archive (stanza) that cannot be read.
 const STATUS_ERROR: u32 = 99;
 
 #[derive(Deserialize)]
@@ -52,7 +53,8 @@ fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<StoredBac
     })
 }
 
-/// The first line of an archive's error, without the name of its class.
+/// The first line of pgBackRest's error message for a stanza, without the bracketed error type at
+/// its start.
 fn stanza_error(stanza: &PgBackRestStanzaInfo) -> String {
     let message = stanza.repo.first().and_then(|repo| repo["status"]["message"].as_str());
     let first = message.unwrap_or_default().lines().next().unwrap_or_default();
@@ -73,14 +75,15 @@ pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<us
     }
 }
 
-/// Lists the store. It fails if nothing in the store can be read.
+/// Lists all backups in the backup store. Unreadable archives are noted in the listing. The call
+/// fails only if the entire store is unreadable.
 pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, String> {
     pgbackrest.check_repository_directory()?;
     let stanzas = run_info_command(pgbackrest.command("info"))?;
     let mut listing = BackupListing::default();
     for stanza in &stanzas {
         match stanza.status.code {
-            // pgBackRest gives this name to an error of the whole store.
+            // pgBackRest reports an error of the entire store as a stanza named `[invalid]`.
             STATUS_ERROR if stanza.name == "[invalid]" => return Err(stanza_error(stanza)),
             STATUS_ERROR => {
                 listing.errors.push(format!("{}: {}", stanza.name, stanza_error(stanza)))
@@ -102,7 +105,8 @@ fn list_archived_segments(
     list.args(["--recurse", "--output=json", "--io-timeout=10", &format!("archive/{archive}")]);
     let files: BTreeMap<String, Value> = serde_json::from_str(&run_pgbackrest(&mut list)?)
         .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
-    // A segment's file is its name, a dash and a checksum. The newest timeline sorts last.
+    // An archived file is named `<segment>-<checksum>`. If several timelines have the same segment
+    // number, the newest timeline sorts last and wins in the map.
     let segment = |(path, file): (&String, &Value)| {
         let (name, _) = path.rsplit('/').next()?.split_once('-')?;
         Some((WalSegment::from_name(name)?.number, file["time"].as_i64()?))
@@ -110,7 +114,8 @@ fn list_archived_segments(
     Ok(files.iter().filter_map(segment).collect())
 }
 
-/// Adds to the backups of one database how far their WAL reaches.
+/// Sets `wal` on each backup of one database to the extent of the archived WAL that follows the
+/// backup.
 pub(crate) fn add_wal_coverage(
     pgbackrest: &PgBackRest,
     listing: &mut BackupListing,

@@ -5,8 +5,8 @@ use crate::programs::{PostgresPrograms, run_checked_for_stdout};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Limits that a standby needs at least as high as its control file has them: the parameter, its
-/// label in `pg_controldata`, and its default.
+/// Parameters that must be at least as high as the values in the control file, or a standby does
+/// not start. Each entry has the parameter's name, its label in `pg_controldata`, and its default.
 pub(crate) const LIMITS: [(&str, &str, &str); 4] = [
     ("max_connections", "max_connections setting:", "100"),
     ("max_worker_processes", "max_worker_processes setting:", "8"),
@@ -50,7 +50,8 @@ impl PostgresControlFile {
         self.field("Latest checkpoint's TimeLineID:")?.parse().ok()
     }
 
-    /// Options for the limits that are higher in this file than in `parameters`.
+    /// Returns `--name=value` server options for each of the [`LIMITS`] that is higher in the
+    /// control file than in `parameters`. A standby does not start with the lower value.
     pub(crate) fn limit_override_options(
         &self,
         parameters: &BTreeMap<String, String>,
@@ -64,8 +65,8 @@ impl PostgresControlFile {
     }
 }
 
-/// Whether the server's last start had an option of [`PostgresControlFile::limit_override_options`] that is still
-/// above `parameters`.
+/// Whether the server was last started with a command-line option that sets one of the [`LIMITS`]
+/// higher than `parameters` does.
 pub(crate) fn started_with_limit_overrides(
     data: &Path,
     parameters: &BTreeMap<String, String>,

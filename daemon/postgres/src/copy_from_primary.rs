@@ -49,7 +49,8 @@ impl PrimaryReadinessCheck {
         self.started = Some(Instant::now());
         let Ok(connection) = prepare_primary_conninfo(directory, input) else { return };
         let epoch = input.spec.failover.epoch;
-        // `pg_rewind` reads the source's timeline from its last checkpoint.
+        // The primary is ready only once it has a checkpoint on its new timeline, because
+        // `pg_rewind` reads the source's timeline from the last checkpoint.
         let query = format!(
             "SELECT pg_current_wal_flush_lsn() - '0/0' FROM pg_control_checkpoint() \
              WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()"
@@ -87,13 +88,14 @@ impl From<String> for StandbyResyncFailure {
 }
 
 impl StandbyResyncFailure {
-    /// Whether `pg_rewind` ended before its first write. `--progress` announces that write.
+    /// Whether `pg_rewind` failed before it modified the data directory. With `--progress`, it
+    /// prints "need to copy" before its first write.
     pub(crate) fn left_data_intact(&self) -> bool {
         !self.printed.contains("need to copy")
     }
 }
 
-/// Copies data from the primary of one epoch into a stopped instance.
+/// Resynchronizes a stopped instance from the current primary, with `pg_rewind` or `pg_basebackup`.
 pub(crate) struct StandbyResync<'a> {
     pub directory: &'a PostgresInstanceDirectory,
     pub programs: &'a PostgresPrograms,
@@ -106,7 +108,8 @@ impl StandbyResync<'_> {
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
         command.args(["--source-server", &prepare_primary_conninfo(self.directory, self.input)?]);
-        // An interrupted rewind costs a rebuild, so it runs on during an election.
+        // Let the rewind continue during an election, and abort it only once a primary is elected.
+        // After an aborted rewind, the standby needs a full base backup.
         self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
     }
 
@@ -140,7 +143,8 @@ impl StandbyResync<'_> {
         checked.map(|()| copy)
     }
 
-    /// Runs a program until it ends, the database is stopped, or a new epoch `interrupts` it.
+    /// Runs a copy program and waits for it. Kills the program if the database is stopped, or if a
+    /// new failover epoch begins and `interrupts` returns true.
     fn run(
         &self,
         mut command: Command,
@@ -176,7 +180,8 @@ impl StandbyResync<'_> {
             return Ok(());
         }
         let error = server_log::last_error_line(&printed).unwrap_or_else(|| status.to_string());
-        // The message alone may be about the primary's disk.
+        // Check the local free space too, because "No space left on device" may refer to the
+        // primary's disk.
         let own_disk = crate::disk_monitor::free_and_total_bytes(&self.directory.root);
         let is_own_disk_full = printed.contains("No space left on device")
             && own_disk.is_some_and(|[free, _]| free < FULL_DISK_FREE_BYTES);
@@ -184,7 +189,8 @@ impl StandbyResync<'_> {
     }
 }
 
-/// `pg_basebackup` has a child that streams WAL, and that would survive it.
+/// Kills a process and its direct children. `pg_basebackup` forks a child that streams WAL, which
+/// would otherwise keep running.
 fn kill_with_children(child: &mut Child) {
     let pid = child.id();
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));

@@ -1,8 +1,9 @@
 //! Finishes the crash recovery of a former primary, before it starts as a standby.
 //!
-//! A standby accepts no connection while its WAL ends inside a transaction with more than 64
-//! subtransactions, so it could never report. Crash recovery ends with a shutdown checkpoint, which
-//! closes all transactions. It writes only to the instance's own timeline.
+//! A standby accepts no connections while its WAL ends inside a transaction with more than 64
+//! subtransactions. The agent could then never read its WAL position for an election. Crash
+//! recovery ends with a shutdown checkpoint, which closes all transactions. It writes only to the
+//! instance's own timeline.
 
 use crate::agent_stdio::AgentDaemonPipes;
 use crate::control_file::PostgresControlFile;
@@ -17,14 +18,15 @@ pub(crate) fn is_needed(
     directory: &PostgresInstanceDirectory,
     control: &PostgresControlFile,
 ) -> bool {
-    // A standby, and a fresh copy of a primary, can show the same states.
+    // Exclude standbys and fresh base backups, whose control files can show the same states as that
+    // of a crashed primary.
     let has_file = |name: &&str| directory.data.join(name).exists();
     !["standby.signal", "backup_label"].iter().any(has_file)
         && CRASHED_STATES.contains(&control.state())
 }
 
-/// Runs the stopped server once without any connection. If that fails, the start as a standby
-/// replays the WAL, and shows the error if there is one.
+/// Performs crash recovery by running the stopped server once in single-user mode. A failure is
+/// ignored, because the subsequent start as a standby replays the WAL again and reports any error.
 pub(crate) fn run(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,

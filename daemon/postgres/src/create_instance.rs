@@ -9,7 +9,8 @@ use std::process::Command;
 use tiebeam_databases::database_config::{OWNER_ROLE, SUPERUSER_ROLE};
 use tiebeam_databases::volume_node_requests::NewDataDirectoryOptions;
 
-/// Keeps the statement with the password out of the output.
+/// Server options for single-user mode. They turn off statement logging, because one statement
+/// contains a password.
 const SINGLE_USER_OPTIONS: [&str; 9] = [
     "--exit_on_error=on",
     "--log_statement=none",
@@ -30,14 +31,16 @@ pub(crate) fn initdb(programs: &PostgresPrograms, data: &Path) -> Result<(), Str
     run_checked_for_stdout(&mut initdb, "").map(drop).map_err(|error| format!("initdb: {error}"))
 }
 
-/// A server without connections in `data`. It has the user's parameters, which proves that it
-/// starts with them. The caller adds options and the database's name.
+/// Builds the command that runs PostgreSQL in single-user mode on the directory `data`. The server
+/// gets the user's parameters, so a successful run proves that it can start with them. The caller
+/// appends further options and the database's name.
 pub(crate) fn single_user_command(
     programs: &PostgresPrograms,
     data: &Path,
     options: &NewDataDirectoryOptions,
 ) -> Result<Command, String> {
-    // Instances read another file, so this one may stay.
+    // This file need not be removed afterwards. The agent starts the server with a configuration
+    // file outside the data directory.
     let config = data.join("postgresql.conf");
     let parameters = options.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     std::fs::write(&config, server_config::render_parameters(parameters))
@@ -47,12 +50,14 @@ pub(crate) fn single_user_command(
     Ok(server)
 }
 
-/// The owner's password in SQL.
+/// The password of the database's owner role as an SQL literal, or `NULL` if there is none.
 pub(crate) fn password_literal(options: &NewDataDirectoryOptions) -> String {
     options.admin_password.as_deref().map_or("NULL".to_owned(), sql_literal)
 }
 
-/// Leaves a stopped server on timeline 1 in the job's seed directory.
+/// Creates the data directory of a new database, with the owner role and the SQL database. The
+/// result is on timeline 1, and stays in the job's staging directory (the seed) until the agent
+/// installs it.
 pub(crate) fn create_initial_data_directory(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,

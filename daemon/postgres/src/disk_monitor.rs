@@ -31,7 +31,7 @@ fn check_disk(directory: &Path) -> DiskCheckResult {
     let path = directory.join("disk-check");
     let file = File::options().write(true).create(true).truncate(false).open(&path);
     let synced = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
-    // A full disk is reported by its free space, and does not make the instance fail.
+    // Do not count a full disk as a disk failure. The status shows the free space separately.
     let error = synced.err().filter(|error| error.kind() != ErrorKind::StorageFull);
     DiskCheckResult {
         error: error.map(crate::format_path_error("sync", &path)),

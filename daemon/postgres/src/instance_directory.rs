@@ -24,7 +24,8 @@ pub(crate) struct PostgresInstanceDirectory {
     pub data: PathBuf,
     pub logs: PathBuf,
     pub sockets: PathBuf,
-    /// Children that change the data directory inherit this file, so they hold the lock too.
+    /// The open lock file. Child processes that modify the data directory inherit it, so the lock
+    /// is held until they exit too.
     pub lock: File,
 }
 
@@ -47,13 +48,15 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), String> {
     }
 }
 
-/// Takes the lock, and kills its holder with that holder's children. PostgreSQL is not among them.
+/// Takes the file lock. If another process holds it, kills that process's group first. PostgreSQL
+/// runs in its own process group and survives.
 fn take_over_lock(path: &Path) -> Result<File, String> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
     let mut file = file.map_err(format_path_error("open", path))?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while file.try_lock().is_err() {
-        // A member of the holder's process group is alive, so the group's id was not reused.
+        // The file contains the id of the holder's process group. That id cannot have been reused,
+        // because a process of the group still holds the lock.
         let holder = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
         if let Some(group) = holder.filter(|group| *group > 1) {
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
@@ -63,7 +66,8 @@ fn take_over_lock(path: &Path) -> Result<File, String> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    // The fixed width overwrites the old id in place, which works on a full disk.
+    // Pad the process id to a fixed width, so that it overwrites the old one in place. That needs
+    // no new block, and therefore works on a full disk.
     let line = format!("{:10}\n", std::process::id());
     file.write_all(line.as_bytes()).map_err(format_path_error("write", path))?;
     Ok(file)
@@ -79,14 +83,16 @@ impl PostgresInstanceDirectory {
         PostgresInstanceDirectory::open(disk, volume, name, "agent.lock")
     }
 
-    /// Like [`Self::lock`], for creating a seed directory while the agent runs on.
+    /// Like [`Self::lock`], but with a separate lock file. A job can then prepare a new data
+    /// directory (the seed) without killing the running agent.
     pub(crate) fn lock_for_staging(disk: &Path, volume: &str, name: &str) -> Result<Self, String> {
         PostgresInstanceDirectory::open(disk, volume, name, "seed.lock")
     }
 
     fn open(disk: &Path, volume: &str, name: &str, lock_file: &str) -> Result<Self, String> {
         let volume = disk.join(volume);
-        // Only jobs create a volume's directory, so an unmounted disk is never filled.
+        // Fail if the volume's directory is missing, instead of creating it. The disk may not be
+        // mounted, and the data would then fill the file system under the mount point.
         let volume = volume.canonicalize().map_err(|error| {
             format!(
                 "cannot find {}: {error}; check that the disk is mounted, or on a new disk create \
@@ -114,8 +120,8 @@ impl PostgresInstanceDirectory {
         fs::read_to_string(self.data.join("PG_VERSION")).ok()?.trim().parse().ok()
     }
 
-    /// Lets `build` fill a new data directory, and makes that the job's seed. After an error
-    /// nothing is left of it.
+    /// Calls `build` to create a data directory at a temporary path, and renames it to the job's
+    /// staging directory (the seed). If `build` fails, the temporary directory is removed.
     pub(crate) fn build_staged_data<T>(
         &self,
         job: &str,
@@ -128,12 +134,14 @@ impl PostgresInstanceDirectory {
         Ok(built)
     }
 
-    /// The data directory that this job created, until the agent moves it into place.
+    /// The path at which `job` stages a new data directory (the seed). The agent later renames it
+    /// to the instance's data directory.
     pub(crate) fn staged_data_path(&self, job: &str) -> PathBuf {
         self.root.join(format!("seed-{job}"))
     }
 
-    /// A missing file gives the default, by which any data is of another history.
+    /// Reads `instance.json`. A missing file gives the default metadata, with which the agent
+    /// treats any existing data as unrelated to the current database.
     pub(crate) fn read_metadata(&self) -> Result<PostgresDataMetadata, String> {
         let path = self.root.join(METADATA);
         match fs::read(&path) {
@@ -167,7 +175,8 @@ impl PostgresInstanceDirectory {
         self.rename(&self.data, &paths.find(|path| !path.exists()).unwrap_or_default())
     }
 
-    /// The directories with obsolete data, each with whether its time is up.
+    /// Lists the old data directories that were set aside. The flag is true if the directory is
+    /// older than 7 days and may be deleted.
     pub(crate) fn list_obsolete_directories(&self) -> Vec<(PathBuf, bool)> {
         let now_s = crate::server_log::unix_time_us() / 1_000_000;
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();

@@ -40,7 +40,8 @@ pub(crate) fn run_request() -> Result<(), String> {
     let user = system_user::database_user(settings).map_err(|error| {
         if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
     })?;
-    // The disk's directory may belong to root, so these two keep the daemon's rights.
+    // Switch to the database's system user, except to create or remove a volume. Those two
+    // operations modify the disk's top directory, which may belong to root.
     if !matches!(operation, VolumeOperation::CreateVolume | VolumeOperation::RemoveVolume) {
         system_user::become_user(&user)?;
     }
@@ -116,7 +117,8 @@ fn perform_volume_operation(
     }
 }
 
-/// Performs a request on a remote volume. Only those on an instance need a disk.
+/// Performs an operation on a backup store (remote volume). The local disk is looked up only for
+/// operations that involve a PostgreSQL instance.
 fn run_backup_store_request(
     input: &PostgresHelperInput,
     operation: &BackupStoreOperation,
@@ -191,7 +193,8 @@ fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
     durable_file::sync_folder(disk).map_err(format_path_error("sync", disk))
 }
 
-/// Refuses a directory that another service uses, because the database's user would get it.
+/// Fails if `path` exists and is neither owned by `user` nor an empty directory of root. Creating a
+/// volume changes the directory's owner, which would take it away from another service.
 fn check_owned_or_unused(path: &Path, user: &User) -> Result<(), String> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
     let is_unused = || {

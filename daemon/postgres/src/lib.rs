@@ -40,14 +40,14 @@ pub const SUBCOMMAND: &str = "postgres";
 pub const AGENT: &str = "agent";
 pub const REQUEST: &str = "request";
 
-/// The standard input of the mode [`REQUEST`].
+/// The JSON that the daemon writes to this process's standard input in the mode [`REQUEST`].
 #[derive(Serialize, Deserialize)]
 pub struct PostgresHelperInput {
     pub settings: DatabaseNodeSettings,
     /// The address on which the node's instances listen.
     pub listen: std::net::IpAddr,
     pub request: VolumeNodeRequest,
-    /// The remote volume that the request names.
+    /// The backup store (remote volume) to use, if the request needs one.
     #[serde(default)]
     pub store: Option<BackupStore>,
 }
@@ -60,8 +60,8 @@ fn format_path_error<E: std::error::Error>(verb: &str, path: &Path) -> impl FnOn
 }
 
 pub fn main() -> ExitCode {
-    // The process leads a group of its own, so that its successor can end it with its children.
-    // The call fails if it leads one already.
+    // Start a new process group, so that a later agent can kill this process together with its
+    // children. The call fails harmlessly if the process is already a group leader.
     let _ = nix::unistd::setsid();
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let _ = nix::sys::prctl::set_dumpable(false);

@@ -13,7 +13,8 @@ use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions}
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
-/// The port in the name of the new server's socket, which lies in a private directory.
+/// The port of the temporary new-version server that `pg_upgrade` starts. It only forms the name of
+/// a unix socket in a private directory, so it cannot conflict with another server.
 const NEW_SERVER_PORT: &str = "1023";
 
 pub(crate) struct PostgresMajorUpgrade<'a> {
@@ -38,7 +39,8 @@ impl<'a> PostgresMajorUpgrade<'a> {
         })
     }
 
-    /// Checks the data of a primary, which may be running.
+    /// Runs `pg_upgrade --check` on the primary's data, and estimates the disk space that the
+    /// upgrade needs. The primary may be running.
     pub(crate) fn check(&self) -> Result<PgUpgradeCheckResult, String> {
         let version = fs::read_to_string(self.root.join("data/PG_VERSION")).unwrap_or_default();
         if version.trim().parse() == Ok(self.options.seed.version) {
@@ -105,7 +107,8 @@ impl<'a> PostgresMajorUpgrade<'a> {
     }
 }
 
-/// `pg_upgrade`'s explanation, followed by the objects that it has listed in files.
+/// Builds an error message from `pg_upgrade`'s output. Paths of report files in the output are
+/// replaced by the files' content, which lists the offending objects.
 fn describe_failure(printed: &str, new: &Path) -> String {
     let last_passed = printed.rfind(" ok\n").map_or(0, |at| at + 4);
     let words = printed.get(last_passed..).unwrap_or_default().split_whitespace();

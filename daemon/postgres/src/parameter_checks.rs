@@ -22,8 +22,9 @@ pub(crate) fn find_invalid_parameters(
     parameters.iter().filter_map(check).collect()
 }
 
-/// The reason why the instance in the directory `instance` could not start with these parameters,
-/// such as two limits that contradict each other. An instance without data gives no reason.
+/// Returns the reason why the instance in the directory `instance` could not start with these
+/// parameters, such as two limits that contradict each other. Returns `None` if it could start, or
+/// if it has no data yet.
 pub(crate) fn predict_start_error(
     programs: &PostgresPrograms,
     instance: &Path,
@@ -33,7 +34,8 @@ pub(crate) fn predict_start_error(
     if !data.join("global/pg_control").exists() {
         return Ok(None);
     }
-    // PostgreSQL makes these checks only in a data directory that no server uses.
+    // Use a stub copy of the data directory. PostgreSQL checks parameters against each other only
+    // in a data directory that no running server has locked.
     let scratch = instance.join(format!("check-{}", std::process::id()));
     let error = create_stub_data_directory(&data, &scratch, parameters)
         .map(|()| shared_memory_error(programs, &scratch));

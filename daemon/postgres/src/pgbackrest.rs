@@ -29,7 +29,8 @@ pub(crate) fn repository_options(store: &BackupStore, private: &Path) -> PgBackR
         ("log-level-file", "off"),
         ("log-level-stderr", "warn"),
         ("log-timestamp", "n"),
-        // Without bundles, each of a database's thousands of small files is a request.
+        // Bundle small files. Otherwise each of a database's thousands of small files costs one
+        // request to the backup store.
         ("repo1-bundle", "y"),
     ];
     let mut options = Vec::from_iter(fixed.map(|(name, value)| (name, value.to_owned())));
@@ -75,7 +76,8 @@ fn s3_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
 
 /// The last error in pgBackRest's output, as one line. Hints and a request's headers are left out.
 pub(crate) fn parse_last_error(output: &str) -> Option<String> {
-    // Some commands end with a count of their errors, which follows the errors themselves.
+    // Skip the summary error that some pgBackRest commands print last. It only counts the earlier
+    // errors and names no cause.
     let has_cause = |error: &&str| !error.contains("check the log file for details");
     let errors = Vec::from_iter(output.split("ERROR: [").skip(1));
     let error = errors.iter().copied().rfind(has_cause).or(errors.last().copied())?;
@@ -94,7 +96,7 @@ pub(crate) fn parse_last_error(output: &str) -> Option<String> {
 pub(crate) struct PgBackRest {
     pub program: PathBuf,
     options: PgBackRestOptions,
-    /// The directory of a `file` volume.
+    /// The directory of the backup store, if its URL is `file://`.
     directory: Option<PathBuf>,
     _private: tempfile::TempDir,
 }
@@ -118,13 +120,15 @@ impl PgBackRest {
         Ok(PgBackRest { program, options, directory, _private: private })
     }
 
-    /// Fails for a directory that is missing, which pgBackRest would take for an empty store.
+    /// Fails if the directory of a `file://` backup store cannot be read. pgBackRest would report a
+    /// missing directory as an empty store.
     pub(crate) fn check_repository_directory(&self) -> Result<(), String> {
         let Some(directory) = &self.directory else { return Ok(()) };
         std::fs::read_dir(directory).map(drop).map_err(format_path_error("read", directory))
     }
 
-    /// Gives the options to a program that is pgBackRest, or that starts it.
+    /// Sets pgBackRest's options as environment variables of `command`. The command is pgBackRest
+    /// itself, or a PostgreSQL server that runs it.
     pub(crate) fn set_option_env_vars(&self, command: &mut Command) {
         for (name, value) in &self.options {
             command.env(format!("PGBACKREST_{}", name.to_uppercase().replace('-', "_")), value);

@@ -19,7 +19,8 @@ fn default_bin_directories() -> Vec<PathBuf> {
     packaged.map(|entry| entry.path().join("bin")).chain(std::env::split_paths(&path)).collect()
 }
 
-/// The supported versions on this machine. The first directory with a version wins.
+/// Finds the supported major versions of PostgreSQL that are installed on this machine. If several
+/// directories have the same version, the first one is used.
 pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, PostgresPrograms> {
     let directories = match settings.programs.is_empty() {
         true => default_bin_directories(),
@@ -97,7 +98,8 @@ pub(crate) fn run_and_capture(command: &mut Command, input: &str) -> Result<Outp
     let program = PathBuf::from(command.get_program());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(crate::format_path_error("run", &program))?;
-    // A program that ends without reading its input says why in its error output.
+    // Ignore write errors. If the program exits without reading its input, its standard error has
+    // the cause.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
     child.wait_with_output().map_err(crate::format_path_error("wait for", &program))
 }
@@ -110,7 +112,8 @@ pub(crate) fn run_checked_for_stdout(command: &mut Command, input: &str) -> Resu
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    // A few of PostgreSQL's early errors have no severity.
+    // Fall back to the last line, because some of PostgreSQL's startup errors have no prefix such
+    // as `FATAL:`.
     let last_line = || errors.lines().last().map(|line| line.chars().take(300).collect());
     let error = crate::server_log::last_error_line(&errors).or_else(last_line);
     Err(error.unwrap_or_else(|| format!("{} ended with {}", program.display(), output.status)))

@@ -1,8 +1,9 @@
 //! The agent's long-lived `psql` on the server's unix socket, and the query that polls the server.
 //!
-//! While an instance changes its role, the session is a logical replication connection. Only that
-//! kind can ask a standby for its timeline, and a full server still accepts it. Otherwise the
-//! session is an ordinary one, because PostgreSQL 15 wakes all replication sessions at each commit.
+//! During a role change, the session is a logical replication connection. Only such a connection
+//! can query a standby's timeline, and a server at `max_connections` still accepts it. At other
+//! times the session is an ordinary connection, because PostgreSQL 15 wakes all replication
+//! connections at each commit.
 
 use crate::programs::PostgresPrograms;
 use crate::server_config::{REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value};
@@ -31,8 +32,10 @@ pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout
     -c log_replication_commands=off -c pg_stat_statements.track=none \
     -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
 
-/// PostgreSQL keeps `pending_restart` for a new parameter that has left the file again, so the
-/// query ignores such names.
+/// Prepares the query that polls the server's state.
+///
+/// PostgreSQL leaves `pending_restart` set for a parameter that was added to the configuration file
+/// and then removed again. The query filters such parameters out.
 const PREPARE_POLL: &str = "PREPARE poll AS
     WITH startup AS (
         SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
@@ -95,7 +98,10 @@ pub(crate) enum PsqlSessionKind {
 }
 
 impl PsqlSessionKind {
-    /// A standby takes its epoch's name only on that epoch's timeline, so it need not be asked.
+    /// Chooses the connection type. A replication connection is needed only to query a standby's
+    /// timeline. A writable primary does not need one. Neither does a standby whose
+    /// `application_name` includes the epoch, because it gets that name only on the epoch's
+    /// timeline.
     pub(crate) fn for_settings(settings: &ReplicationSettings) -> PsqlSessionKind {
         let is_following = settings.upstream.is_some_and(|upstream| upstream.uses_epoch_name);
         if settings.is_open || is_following {
@@ -113,13 +119,16 @@ pub(crate) struct PsqlSession {
     /// The process id of the WAL receiver in the last poll.
     pub wal_receiver: Option<u32>,
     pub replay_lag_bytes: Option<u64>,
-    /// `None` makes the next poll read `pg_settings`, which is too slow for every poll.
+    /// The configuration that the server has loaded. It is cached, because reading `pg_settings` at
+    /// every poll is too slow. `None` makes the next poll read it again.
     pub loaded: Option<LoadedPostgresConfig>,
-    /// The revision and the settings in the last poll.
+    /// The configuration revision and replication settings that the last poll returned. A change
+    /// invalidates `loaded`.
     loaded_files: (Option<u64>, Option<String>),
 }
 
-/// A `psql` command for the superuser on the server's socket. A full server accepts it too.
+/// Builds a `psql` command that connects as the superuser over the server's unix socket. It uses a
+/// replication connection, which works even if `max_connections` is reached.
 pub(crate) fn local_psql_command(
     programs: &PostgresPrograms,
     sockets: &Path,
@@ -197,7 +206,8 @@ impl PsqlSession {
     }
 
     fn write(&mut self, text: &str) {
-        // If psql has ended, the reading thread returns its last output.
+        // Ignore write errors. If `psql` has exited, the next `receive` returns its last output as
+        // an error.
         let _ = self.child.stdin.as_mut().map(|stdin| stdin.write_all(text.as_bytes()));
     }
 

@@ -1,4 +1,4 @@
-//! Restores a backup into a seed directory, and replays its WAL.
+//! Restores a backup into a staging directory (the seed), and replays its WAL.
 //!
 //! The recovering server runs in single-user mode, so it neither listens nor archives. The
 //! instance's own data is not touched.
@@ -26,7 +26,8 @@ pub(crate) fn restore_to_staging(
     directory.build_staged_data(&options.seed.job, |new| {
         let mut restore = pgbackrest.stanza_command("restore", &options.archive);
         restore.arg(format!("--pg1-path={}", new.display()));
-        // pgBackRest's second retry waits 15 s, and a damaged file does not get better.
+        // Retry only once. pgBackRest waits 15 s before its second retry, and no retry can repair a
+        // corrupt file.
         restore.args([&format!("--set={}", options.label), "--type=none", "--job-retry=1"]);
         run_pgbackrest(&mut restore)?;
         let last_commit = replay_wal(programs, pgbackrest, new, options)?;
@@ -51,8 +52,8 @@ fn recovery_target_options(target: RestoreTarget) -> Vec<String> {
     }
 }
 
-/// Recovers the data, and gives it the database's name and password. Returns the time of the last
-/// replayed commit.
+/// Replays the archived WAL on the restored data, and then sets the owner's password and the target
+/// database's name. Returns the time of the last replayed commit.
 fn replay_wal(
     programs: &PostgresPrograms,
     pgbackrest: &PgBackRest,
@@ -70,8 +71,9 @@ fn replay_wal(
         shell_quote_path(options.archive.as_ref()),
         shell_quote_path(data)
     );
-    // PostgreSQL takes a low exit status for the end of the archive. Only status 1 means that, so
-    // every other one must stop the recovery.
+    // PostgreSQL treats any exit status up to 125 of `restore_command` as the end of the archive.
+    // pgBackRest reports a missing file only with status 1. Map its other errors to 255, which
+    // aborts the recovery.
     let fetch = format!(
         "{} archive-get %f \"%p\" || exit $(($? == 1 ? 1 : 255))",
         fetch.replace('%', "%%")
@@ -90,7 +92,8 @@ fn replay_wal(
     }
     let output = run_and_capture(server.arg("postgres"), &statements)?;
     let log = String::from_utf8_lossy(&output.stderr);
-    // A recovery that has reached its target has read only intact WAL.
+    // A corrupt WAL record looks like the end of the WAL to PostgreSQL. Verify the last segments,
+    // unless the recovery has reached an explicit target and thereby proved them intact.
     if !output.status.success() || options.target == RestoreTarget::EndOfArchive {
         for segment in last_fetched_segments(&log) {
             verify_segment(pgbackrest, &options.archive, data, segment)?;
@@ -102,7 +105,8 @@ fn replay_wal(
     Err(describe_recovery_error(&log))
 }
 
-/// The two segments in which a recovery can have met a damaged record, which may span both.
+/// The last two WAL segments that the recovery fetched, according to its log. A corrupt record that
+/// ended the recovery may span both.
 fn last_fetched_segments(log: &str) -> Vec<&str> {
     let names = log.split("restored log file \"").skip(1).filter_map(|rest| rest.split('"').next());
     let segments = BTreeSet::from_iter(names.filter(|name| WalSegment::from_name(name).is_some()));

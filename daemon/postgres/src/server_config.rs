@@ -39,7 +39,8 @@ const FIXED: [(&str, &str); 11] = [
     ("log_filename", "postgresql-%a.log"),
     ("logging_collector", "on"),
     ("recovery_init_sync_method", "syncfs"),
-    // After a crash the server would come back as a primary, without an election.
+    // An automatic restart after a crash would bring the server back as a primary, without a
+    // failover election.
     ("restart_after_crash", "off"),
     ("ssl", "on"),
     ("unix_socket_permissions", "0700"),
@@ -149,7 +150,9 @@ pub(crate) fn write_config(
     ]);
     let chosen = input.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let own = own.iter().map(|(name, value)| (*name, value.as_str()));
-    // PostgreSQL reports a pending restart for a raised limit only if the file names the limit.
+    // Always write the limits to the file, even with their defaults. If the server was started with
+    // a higher limit on its command line, PostgreSQL reports a pending restart only if the file
+    // also sets that limit.
     let limits = control_file::LIMITS.map(|(name, _, default)| (name, default));
     let defaults = DEFAULTS.into_iter().chain(limits);
     let lines = render_parameters(defaults.chain(chosen).chain(FIXED).chain(own));
@@ -166,7 +169,7 @@ pub(crate) fn write_password_file(
     replace_if_different(&directory.root.join("pgpass"), &line).map(drop)
 }
 
-/// The settings that an earlier agent wrote.
+/// Reads the replication settings that an earlier agent stored in `postgresql.conf`.
 pub(crate) fn read_replication_settings(
     directory: &PostgresInstanceDirectory,
 ) -> Option<ReplicationSettings> {
@@ -180,7 +183,8 @@ pub(crate) fn write_hba_and_certificate(
     directory: &PostgresInstanceDirectory,
     system_user: &str,
 ) -> Result<(), String> {
-    // No rule rejects a role, because a rejection makes libpq give up its whole list of hosts.
+    // Use no `reject` rule in `pg_hba.conf`. After such a rejection, libpq does not try the
+    // remaining hosts of its connection string.
     let rules = format!(
         "local all {SUPERUSER_ROLE} peer map=agent\n\
          hostssl all all all scram-sha-256\n\
@@ -193,7 +197,8 @@ pub(crate) fn write_hba_and_certificate(
     if path.exists() {
         return Ok(());
     }
-    // Channel binding authenticates the server by the password, so nobody verifies this name.
+    // The name in the certificate is arbitrary, because it is never verified. SCRAM channel binding
+    // authenticates the server through the password instead.
     let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
     let made = made.map_err(format_path_error("create", &path))?;
     let text = made.cert.pem() + &made.signing_key.serialize_pem();

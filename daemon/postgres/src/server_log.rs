@@ -10,7 +10,8 @@ use tiebeam_proto::time::Time;
 pub(crate) const STARTUP_LOG: &str = "startup.log";
 const AGENT_LOG_BYTES_MAX: u64 = 4 << 20;
 const TAIL_BYTES: u64 = 64 << 10;
-/// Errors that end one session or that follow from another error.
+/// Log messages that are never the cause of a server failure. They concern a single session, or
+/// result from an earlier error.
 const CONSEQUENCES: [&str; 6] = [
     "could not connect to the primary",
     "the database system is",
@@ -30,7 +31,8 @@ pub(crate) fn last_error_line(output: &str) -> Option<String> {
     output.lines().rev().find_map(message)
 }
 
-/// The end of the server's log at one moment, so that older errors are not reported again.
+/// A saved position in PostgreSQL's log: the newest file and its length at that time. Errors before
+/// this position are not reported again.
 #[derive(Default)]
 pub(crate) struct PostgresLogOffset(Option<(PathBuf, u64)>);
 

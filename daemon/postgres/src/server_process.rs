@@ -77,7 +77,8 @@ impl PostmasterProcess {
         read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
     }
 
-    /// Whether the postmaster is suspended. Then only its old sessions still answer.
+    /// Whether the postmaster process is stopped by a signal such as SIGSTOP. Existing sessions
+    /// then still respond, but new connections hang.
     pub(crate) fn is_suspended(&self) -> bool {
         let stat = self.pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
         stat.is_some_and(|stat| stat.contains(") T "))
@@ -98,7 +99,8 @@ impl PostmasterProcess {
         let mut titles = children.split_whitespace().filter_map(title);
         let startup = titles.find(|title| title.contains("startup")).unwrap_or_default();
         let mut hasher = DefaultHasher::new();
-        // The verb before the segment's name alternates while the process waits.
+        // Hash only the 24-character segment name. The rest of the process title alternates between
+        // "recovering" and "waiting for" even if replay makes no progress.
         startup.split([' ', '\0']).find(|word| word.len() == 24).hash(&mut hasher);
         hasher.finish()
     }
@@ -119,7 +121,8 @@ impl PostmasterProcess {
         self.kill_by_program("postgres");
     }
 
-    /// Kills the processes of a program that the server has started.
+    /// Sends SIGKILL to all processes named `program` whose working directory is the data
+    /// directory.
     pub(crate) fn kill_by_program(&self, program: &str) {
         self.find_pids_by_program(program)
             .into_iter()
@@ -158,7 +161,8 @@ impl PostmasterProcess {
         control: &PostgresControlFile,
     ) -> Result<(), String> {
         timeline_files::remove_history_without_wal(&self.data)?;
-        // PostgreSQL would take a zombie or a reused process id in these files for a live server.
+        // Remove stale lock files. If the process id in them belongs to a zombie or was reused,
+        // PostgreSQL would assume that a server is still running.
         let socket_lock = directory.sockets.join(format!(".s.PGSQL.{}.lock", input.port));
         for lock in [self.data.join("postmaster.pid"), socket_lock] {
             let is_foreign =
@@ -176,7 +180,8 @@ impl PostmasterProcess {
         self.spawn(directory, programs, &control.limit_override_options(&input.parameters))
     }
 
-    /// Starts a primary again that has just been stopped, with the configured limits.
+    /// Restarts a primary that has just shut down cleanly. No command-line option overrides its
+    /// limits, so the configured values of `max_connections` and the like take effect.
     pub(crate) fn start_as_primary(
         &mut self,
         directory: &PostgresInstanceDirectory,
@@ -200,7 +205,8 @@ impl PostmasterProcess {
         command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
         command.args(options);
         command.stderr(File::create(&log).map_err(format_path_error("create", &log))?);
-        // The server inherits the switch. Huge pages would only inflate the agent's own memory.
+        // Allow transparent huge pages only while spawning, so that PostgreSQL inherits that
+        // setting. In the agent itself they would only waste memory.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
         let child = command.spawn();
         let _ = rustix::thread::disable_transparent_huge_pages(true);

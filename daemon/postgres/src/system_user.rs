@@ -7,7 +7,8 @@ use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 /// The group that may use the daemon's unix socket.
 const DAEMON_GROUP: &str = "tiebeam";
 
-/// The user of the instances. Without root, that is the daemon's own user.
+/// The system user that runs PostgreSQL. If the daemon does not run as root, this is the daemon's
+/// own user.
 pub(crate) fn database_user(settings: &DatabaseNodeSettings) -> Result<User, String> {
     let own = Uid::effective();
     if !own.is_root() {
@@ -22,7 +23,8 @@ pub(crate) fn database_user(settings: &DatabaseNodeSettings) -> Result<User, Str
     }
 }
 
-/// Gives up root for good. Does nothing if the process is `user` already.
+/// Drops root privileges permanently and switches to `user`. Does nothing if the process already
+/// runs as `user`.
 pub(crate) fn become_user(user: &User) -> Result<(), String> {
     if Uid::effective() == user.uid {
         return Ok(());

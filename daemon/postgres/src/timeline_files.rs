@@ -1,4 +1,5 @@
-//! Manages the timeline history files in `pg_wal`, so that an election's epoch is its timeline.
+//! Manages the timeline history files in `pg_wal`. They make a promoted primary's timeline id equal
+//! to the number (epoch) of the failover election that it won.
 
 use crate::format_path_error;
 use std::fs;
@@ -39,8 +40,9 @@ pub(crate) fn remove_timelines_above(data: &Path, timeline: u32) -> Result<(), S
     Ok(())
 }
 
-/// Removes the history files of timelines without any WAL. PostgreSQL would aim its recovery at
-/// the newest of them, and refuse to start if its data is not on the way there.
+/// Removes the history files of timelines that are newer than every local WAL segment. PostgreSQL
+/// would choose the newest one as its recovery target, and refuse to start if its data is not in
+/// that timeline's history.
 pub(crate) fn remove_history_without_wal(data: &Path) -> Result<(), String> {
     let segments = list_timeline_files(data).into_iter().filter(|file| !file.is_history);
     match segments.map(|file| file.timeline).max() {
@@ -49,8 +51,9 @@ pub(crate) fn remove_history_without_wal(data: &Path) -> Result<(), String> {
     }
 }
 
-/// Makes `epoch` the first free timeline above `from`, which is the one that a promotion takes.
-/// The empty files stay, because a standby fetches every history file up to its primary's.
+/// Creates empty history files for the timelines between `from` and `epoch`. A promotion takes the
+/// first unused timeline id, which is then `epoch`. The files must stay, because a standby fetches
+/// every history file up to its primary's timeline.
 pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Result<(), String> {
     for timeline in from + 1..epoch {
         let path = data.join(format!("pg_wal/{timeline:08X}.history"));
@@ -60,20 +63,22 @@ pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Res
     Ok(())
 }
 
-/// Gives the last segment of the old timeline its plain name back. A promotion renames it to
-/// `.partial`, but a standby two timelines behind is served from that file.
+/// Copies each `.partial` WAL segment to its name without that suffix. A promotion adds the suffix
+/// to the old timeline's last segment, but a standby that is two timelines behind requests the
+/// segment by its original name.
 pub(crate) fn copy_partial_segments(data: &Path) {
     let wal = data.join("pg_wal");
     for entry in fs::read_dir(&wal).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let segment = name.strip_suffix(".partial").filter(|name| !wal.join(name).exists());
-        // After an error, such a standby is rebuilt.
+        // Ignore errors. A standby that needs the missing segment is rebuilt from a base backup.
         let _ = segment.map(|segment| copy_segment(&entry.path(), &wal, segment));
     }
 }
 
-/// A hard link would be cheaper. But PostgreSQL reuses old segments by renaming them, so two future
-/// segments would share one file.
+/// Copies a partial WAL segment to the name `segment`. A hard link would be unsafe, because
+/// PostgreSQL recycles old segments by renaming them. Two future segments would then share one
+/// file.
 fn copy_segment(partial: &Path, wal: &Path, segment: &str) -> std::io::Result<()> {
     let temporary = wal.join("xlogtemp.agent");
     fs::copy(partial, &temporary)?;

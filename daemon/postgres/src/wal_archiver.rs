@@ -1,7 +1,9 @@
-//! Lets an instance's PostgreSQL archive its WAL by pgBackRest, across failovers.
+//! Configures and monitors WAL archiving with pgBackRest, so that the archive has no gap after a
+//! failover.
 //!
-//! Only a writable primary archives. A standby marks all WAL that it receives as archived, so the
-//! winner of an election archives its files again. pgBackRest accepts the duplicates.
+//! Only a writable primary archives. A standby marks all received WAL as archived, even if the
+//! primary has not archived it yet. A newly elected primary therefore archives its WAL files again.
+//! pgBackRest accepts the duplicates.
 
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::pgbackrest::{CA_FILE, repository_options};
@@ -21,14 +23,15 @@ const STATUS_DIRECTORY: &str = "pg_wal/archive_status";
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The archiver counts as failing when its oldest file has waited this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// It also counts as failing when this many segments have been waiting for [`BACKLOG_TIMEOUT`].
+/// The archiver counts as failing when at least this many segments have been waiting for
+/// [`BACKLOG_TIMEOUT`].
 const BACKLOG_SEGMENTS: usize = 4;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// PostgreSQL's handling of a finished WAL segment.
 #[derive(Clone, PartialEq)]
 pub(crate) enum WalArchiveMode {
-    /// There is no archive.
+    /// The segment is not archived, because the database has no archive.
     Discard,
     /// The segment is kept, because this instance may not write to the archive now.
     Keep,
@@ -77,7 +80,8 @@ impl WalArchiveMode {
     }
 }
 
-/// The position at which each timeline of the winner's history ends, including its own.
+/// Returns the WAL position at which each timeline in the new primary's history ends. The last one
+/// is `fork`, the position at which it is promoted.
 fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
     let history = fs::read_to_string(data.join(format!("pg_wal/{:08X}.history", fork.timeline)));
     let parse = |line: &str| {
@@ -90,11 +94,12 @@ fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
     history.unwrap_or_default().lines().filter_map(parse).chain([fork]).collect()
 }
 
-/// Makes the winner of an election archive what its former primaries may have left unarchived.
+/// Marks the WAL files of a newly elected primary as ready for archiving, because earlier primaries
+/// may not have archived them.
 ///
-/// A segment in which its timeline ends is left out, because it is incomplete and may differ from
-/// the one in the archive. Empty history files are included, because a restore stops looking for
-/// timelines at the first missing number.
+/// The last segment of each timeline is skipped, because it is incomplete and may differ from the
+/// archived copy. Empty history files are included, because a restore stops looking for timelines
+/// at the first missing number.
 pub(crate) fn requeue_wal_for_archiving(data: &Path, fork: WalPosition) -> Result<(), String> {
     let ends = timeline_end_positions(data, fork);
     let is_complete = |segment: WalSegment| {
@@ -119,7 +124,7 @@ pub(crate) fn requeue_wal_for_archiving(data: &Path, fork: WalPosition) -> Resul
 #[derive(Default)]
 pub(crate) struct WalArchiverMonitor {
     scanned: Option<(Instant, WalArchiverStatus)>,
-    /// The file that the archiver takes next, and since when.
+    /// The file that is first in the archiver's queue, and the time since which it has been first.
     next_file: Option<(String, Instant)>,
     backlog_since: Option<Instant>,
 }

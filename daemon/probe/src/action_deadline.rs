@@ -5,7 +5,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 
-/// The environment variable that holds the deadline, in milliseconds of [`uptime`].
+/// The environment variable that holds the deadline, in milliseconds since the machine booted.
 pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
 
 /// A clock that all processes of a machine share, and that also runs while the machine sleeps.

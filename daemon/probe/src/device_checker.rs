@@ -28,7 +28,7 @@ static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::ne
 /// The last known state of each device. A probe request that times out reports this state instead.
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
-/// When the device's state was last known.
+/// The time at which a poll last determined the device's state.
 pub fn state_last_determined_at(device: &str) -> Option<Instant> {
     lock_ignoring_poison(&STATES).get(device).map(|(when, _)| *when)
 }

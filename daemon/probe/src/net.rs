@@ -1,4 +1,5 @@
-//! Name resolution, TCP connections and datagrams, with errors classified for the device table.
+//! Name resolution, TCP connections and datagrams. Errors are converted into the failure kinds of
+//! device checks.
 
 use crate::concurrency_limits::with_socket_permit;
 use std::io::{self, ErrorKind};
@@ -91,8 +92,8 @@ pub async fn send_datagram_and_await_reply(
         };
         match timeout(DATAGRAM_TIMEOUT, exchange).await {
             Ok(Ok(())) => return Ok(true),
-            // The neighbour table is full. That is this node's problem, so do not report the device
-            // as unresponsive.
+            // ENOBUFS means that this node's ARP (neighbour) table is full. Report a local failure,
+            // because the device itself may be fine.
             Ok(Err(error))
                 if error.raw_os_error() == Some(rustix::io::Errno::NOBUFS.raw_os_error()) =>
             {

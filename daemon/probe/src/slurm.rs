@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(14);
 /// Maximum output size, enough for ten thousand nodes in ten partitions each.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
-/// The separator that starts each record. A reason may contain `|` and newlines, so it is the last
+/// The character that starts each node's record in the output of `sinfo`. A newline would not work,
+/// because a drain reason may contain newlines. The reason may also contain `|`, so it is the last
 /// field.
 const RECORD_SEPARATOR: char = '\u{1e}';
 
@@ -105,8 +106,8 @@ pub async fn drain_or_resume(
             "State=DRAIN",
             &format!("Reason={}", slurm_node_state::append_former_reason(our_reason, reason)),
         ],
-        // Keep the existing reason. It may belong to a manual drain that the state name does not
-        // show.
+        // Drain the node, but keep its existing reason. An administrator may have drained it, even
+        // though Slurm's state name does not show a drain.
         (SlurmDrainRequest::Drain, Some(_)) if !slurm_node_state::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }

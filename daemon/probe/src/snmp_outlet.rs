@@ -17,8 +17,8 @@ fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> 
     if power == PowerRequest::On { switch.on } else { switch.off }
 }
 
-/// Reads the outlet's power state. A value that is neither on nor off is an error, because it could
-/// not confirm a switch.
+/// Reads the outlet's power state. An SNMP value that means neither on nor off is an error, because
+/// it cannot confirm that the outlet was switched.
 pub async fn read_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,

@@ -30,7 +30,7 @@ pub struct SubprocessOutput {
 }
 
 impl SubprocessOutput {
-    /// The last line of standard error, where tools say why they failed.
+    /// The last line of standard error, which usually has the program's error message.
     pub fn last_error_line(&self) -> &str {
         self.errors.trim().lines().last().unwrap_or("no message")
     }

@@ -1,9 +1,11 @@
-//! Log compaction. A prefix may be dropped once an older snapshot covers it and a majority of
-//! voters has its records on disk.
+//! Decides how far the raft log may be compacted. A prefix of the log may be dropped once a
+//! snapshot other than the newest covers it, and a majority of voters has durably stored the job
+//! history records that its entries produced.
 //!
 //! This module only does the bookkeeping and never touches the log. The daemon reports its
-//! snapshots and the members' durable ranges. An offline member does not block compaction while a
-//! majority is online. Without a majority nothing is committed, so the log does not grow.
+//! snapshots, and the range of history records that is durable on each member. An offline member
+//! does not block compaction while a majority is online. Without a majority nothing is committed,
+//! so the log does not grow.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// limit, its middle position is discarded.
 const POSITIONS_MAX: usize = 64;
 
-/// A snapshot's position in the log and in the history.
+/// A snapshot's position in the raft log and in the job history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotCompactionPoint {
     /// Index of the last entry that the snapshot covers.
     pub index: u64,
-    /// The newest history record that was archived by the entries up to `index`.
+    /// The number of the newest job history record that the log entries up to `index` produced.
     pub record: u64,
 }
 
@@ -101,11 +103,11 @@ impl RaftLogCompactionPlanner {
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))
     }
 
-    /// Whether a majority of voters has the history records up to `position`.
+    /// Whether a majority of voters has durably stored the job history records up to `position`.
     ///
-    /// A voter only needs the records from the start of this node's newest contiguous range of
-    /// records. Older records do not matter, because keeping the log could not restore them. Gaps
-    /// come only from installing a snapshot, so all gaps of this node lie before its first log
+    /// A voter counts if its records start no later than this node's newest contiguous range. Older
+    /// records are not required, because keeping the log could not restore them. Only installing a
+    /// snapshot leaves a gap in the history, so all gaps of this node lie before its first log
     /// entry.
     fn is_durable_on_majority(
         &self,

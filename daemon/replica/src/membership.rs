@@ -1,8 +1,8 @@
 //! The voters and learners of the raft group, and changes to them.
 //!
-//! The node uses these types to reject an invalid change before it is proposed. The apply thread
-//! uses the same function to track the membership at each applied index, which snapshots store.
-//! Members change one at a time, without joint consensus.
+//! The raft node calls [`Membership::with_change`] to reject an invalid change before it is
+//! proposed. The apply thread calls it to track the membership at each applied index, which
+//! snapshots store. Members change one at a time, without joint consensus.
 
 use bytes::Bytes;
 use protobuf::Message as _;

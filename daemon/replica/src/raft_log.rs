@@ -44,8 +44,8 @@ pub struct RaftLogSettings {
     /// Size of the first segment. The default of 4 MiB is zero-filled in milliseconds, so a new
     /// node starts quickly.
     pub first_segment_bytes: u64,
-    /// Number of syncs between updates of the durable watermark in the segment head. With 1, every
-    /// sync updates it.
+    /// Number of syncs between updates of the durable watermark, which is the offset in the
+    /// segment's header up to which records are known to be on disk. With 1, every sync updates it.
     pub syncs_per_watermark: u32,
 }
 
@@ -292,8 +292,8 @@ impl<D: Disk> RaftLogWriter<D> {
         }
         let droppable = self.sealed.front().is_some_and(|oldest| oldest.max_index <= index);
         if droppable && self.current.unsynced {
-            // The link record of the current segment holds the log's start position and the hard
-            // state. It must be durable before older segments are dropped.
+            // Sync the current segment before dropping older ones. Its first record holds the log's
+            // start position and the hard state, which recovery then needs.
             self.poisoned = true;
             self.sync_active_segment().map_err(|source| {
                 let path = self.current.path.clone();
@@ -404,10 +404,10 @@ impl<D: Disk> RaftLogWriter<D> {
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
-        // Write the hard state before the entries, because a torn batch with a new term but no
-        // entries is harmless. A new commit index without its entries is not harmless, because it
-        // would commit the stale entries that they replace. So cap the commit index here, and write
-        // the uncapped hard state after the entries.
+        // Write the hard state before the entries, because a torn write that keeps a new term but
+        // loses its entries is harmless. A new commit index without its entries would commit the
+        // stale entries that they replace. So this first hard state has a capped commit index, and
+        // a second one after the entries has the real value.
         let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
         if let Some(hard_state) = &batch.hard_state {

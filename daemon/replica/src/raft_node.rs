@@ -70,8 +70,9 @@ pub struct RaftNode {
     unpersisted: VecDeque<UnpersistedRaftBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
-    /// The last index that the caller has applied. A snapshot may be applied before its log reset
-    /// is persisted. Raft is given the index only after the reset is persisted.
+    /// The last index that the caller has applied. Raft's own applied index may be lower, because
+    /// it must not exceed the persisted index. That happens if a received snapshot is applied
+    /// before the log's reset to that snapshot is persisted.
     applied: u64,
     /// Index of the last snapshot received from a leader.
     installed_index: u64,
@@ -81,8 +82,9 @@ pub struct RaftNode {
     /// the commit index to be durable. Otherwise the hard state is written with the next batch, or
     /// on its own at the next tick.
     commit_unwritten: Option<HardState>,
-    /// Committed entries that are held back, starting at a conf change, with the number of the
-    /// batch that persists their commit index.
+    /// Committed entries that must not be applied yet, because they contain or follow a conf change
+    /// whose commit index is not on disk. Each group has the number of the write batch that it
+    /// waits for.
     held_entries: VecDeque<(u64, Vec<RaftLogEntry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
     reads: PendingLinearizableReads,

@@ -154,9 +154,9 @@ pub fn recover_data_folder<D: Disk + Clone>(
     Ok(RecoveredRaftStorage { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
-/// Resets the log if it does not contain the snapshot's position. A leader's snapshot is made
-/// durable before the log is reset, so a crash in between leaves the reset to be done here. The
-/// snapshot's name may not be durable either, so its directory is synced first.
+/// Resets the log if it does not contain the snapshot's position. A snapshot from the leader is
+/// stored before the log is reset, so a crash in between leaves the reset to be done here. The
+/// rename of the snapshot's file may not be durable either, so its directory is synced first.
 fn align_log_with_snapshot<D: Disk>(
     disk: &mut D,
     log: &mut RaftLogWriter<D>,

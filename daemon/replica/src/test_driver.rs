@@ -1,9 +1,9 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
-//! [`RaftTestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that
-//! implements [`TestStateMachine`]. It does the work of the daemon's three threads sequentially, in
-//! the same order and with the same crash points. It supports only a single voter. The cluster
-//! simulation has a network and drives its nodes itself.
+//! [`RaftTestDriver`] owns a [`RaftNode`], a [`RaftLogWriter`] on a [`MemDisk`], and a state
+//! machine that implements [`TestStateMachine`]. It does the work of the daemon's three threads
+//! sequentially, in the same order and with the same crash points. It supports only a single voter.
+//! The cluster simulation has a network and drives its nodes itself.
 
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
@@ -42,7 +42,7 @@ pub enum RaftTestDriverResponse {
     Applied {
         /// The log index of the proposal's entry.
         index: u64,
-        /// The reply of [`TestStateMachine::apply_entries`].
+        /// The reply of [`TestStateMachine::apply`].
         reply: Bytes,
     },
     /// Another leader's entry replaced the proposal, so it never takes effect.
@@ -150,8 +150,9 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         Ok(driver)
     }
 
-    /// Passes all `inputs` to the node at once, like a shell that drains its queue, and carries out
-    /// the resulting outputs. Returns the responses with their tickets.
+    /// Passes all `inputs` to the node at once, as the daemon's raft thread does with its queue,
+    /// and carries out the resulting outputs. Returns the responses with their request ids
+    /// (tickets).
     pub fn process_inputs(
         &mut self,
         inputs: impl IntoIterator<Item = RaftNodeInput>,

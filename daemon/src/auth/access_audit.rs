@@ -1,4 +1,5 @@
-//! The access records that are written outside a login.
+//! Audits access events outside [`Authenticator::login`]: denied calls, reads of secrets and of job
+//! records, console codes and failed joins.
 
 use super::login_throttle::SourceNetwork;
 use super::{AccessAuditEventKind, Authenticator, lock};

@@ -1,4 +1,4 @@
-//! Logins with a token of `token_create`.
+//! Authenticates callers by an API token, which the job `token_create` issues.
 
 use super::login_throttle::SourceNetwork;
 use super::{AccessAuditEventKind, AuthenticatedLogin, Authenticator, LoginDenied, new_login};

@@ -64,11 +64,12 @@ type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditEventContext {
-    /// The last applied log index. If it is set, the first of several identical audit events is
-    /// recorded immediately. It is `None` if the cluster's feature level does not allow that.
+    /// The last applied raft log index, which is stored with the audit record. If it is set, the
+    /// first of several identical events is recorded immediately. It is `None` if the cluster's
+    /// feature level does not support immediate records.
     pub after: Option<u64>,
-    /// Whether the name belongs to an existing user. A flood from other sources must not hide
-    /// attempts on a real user.
+    /// Whether the event's user exists. Such events are recorded by user even beyond the limit on
+    /// sources, so that a flood of requests cannot hide an attack on a real account.
     pub is_user: bool,
 }
 

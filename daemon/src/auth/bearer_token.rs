@@ -24,7 +24,8 @@ pub const TTL_MAX_S: u64 = 24 * 3600;
 const TOKEN_BYTES_MAX: usize = 1024;
 /// The prefix of every token.
 const PREFIX: &str = "tb1.";
-/// Separates the id of a login from the id of a session that was derived from it.
+/// The separator in the id of a console session's token. The id of the login's token comes before
+/// it, and the session's own id after it.
 const ID_SEPARATOR: char = '/';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

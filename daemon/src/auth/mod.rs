@@ -131,11 +131,13 @@ pub struct Authenticator {
     passwords: PasswordService,
     /// Successful password verifications.
     cache: VerifiedCredentialCache,
-    /// Logins by certificate or socket that are already in the audit trail. This is separate from
-    /// `cache`, so that an entry can never count as a verified password.
+    /// Recent logins that are already in the audit trail, and whose credentials accompany every
+    /// request. This is separate from `cache`, so that an entry can never count as a verified
+    /// password.
     audited: VerifiedCredentialCache,
     throttle: Mutex<LoginThrottle>,
-    /// The slots of logins to buckets, which must not use up those of users.
+    /// Limits concurrent logins to file buckets. It is separate from `throttle`, so that bucket
+    /// logins cannot crowd out user logins.
     bucket_throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
@@ -331,11 +333,12 @@ impl Authenticator {
         LoginDenied::Credentials
     }
 
-    /// Throttles and audits a login to a bucket, whose password the caller has compared. Run it in
-    /// a task of its own, so that a client cannot end the delay by going away.
+    /// Throttles and audits a login to a file bucket. The caller has already checked the password,
+    /// and passes the result as `is_right`. Run this in its own task, so that a client cannot skip
+    /// the failure delay by disconnecting.
     ///
     /// # Errors
-    /// The password is wrong, or the source has too many wrong ones in progress.
+    /// The password is wrong, or the source has too many failed logins in progress.
     pub async fn throttle_and_audit_bucket_login(
         &self,
         (user, password_key): (&str, &str),
@@ -344,7 +347,8 @@ impl Authenticator {
         source: &str,
     ) -> Result<AuthenticatedCaller, LoginDenied> {
         let network = SourceNetwork::from_source(source);
-        // A wrong password holds its slot during the delay, because no slow hash limits guessing.
+        // A failed attempt counts towards the concurrency limit until its delay has passed. Bucket
+        // passwords have no slow hash, so nothing else limits the rate of guesses.
         let login = format!("{user} {password_key}");
         let slot = LoginThrottleSlotGuard::begin(&self.bucket_throttle, &login, &network).await;
         let _slot = slot.ok_or(LoginDenied::Busy)?;

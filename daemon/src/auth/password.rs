@@ -89,7 +89,7 @@ pub fn check_imported_hash(text: &str) -> Result<(), PasswordError> {
 /// Hashes and verifies passwords, a few at a time.
 pub struct PasswordService {
     slots: Arc<Semaphore>,
-    /// Timeout in the queue for hashing.
+    /// Maximum wait for a free hashing slot.
     queue_timeout: Duration,
     /// A hash that matches no password. It is verified for unknown users, so that their logins take
     /// as long as those of existing users.
@@ -146,8 +146,8 @@ impl PasswordService {
     }
 }
 
-/// Runs the work on a blocking thread. The permit moves with it, because the work continues if the
-/// caller hangs up.
+/// Runs `work` on a blocking thread, which holds the hashing permit. The caller cannot hold the
+/// permit, because the work continues if the caller is cancelled.
 async fn run_blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,

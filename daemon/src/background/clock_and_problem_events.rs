@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
 /// The interval at which this process records on disk that it is still running.
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
-/// A problem is recorded once it has lasted this long.
+/// A health problem is recorded as an event once it has lasted this long.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 /// A problem counts as solved once it has been absent for this long.
 const SOLVED_AFTER: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ impl ClockStepDetector {
     }
 }
 
-/// A current or recent problem.
+/// A health problem that is present now, or that disappeared less than `SOLVED_AFTER` ago.
 struct TrackedHealthProblem {
     since: Instant,
     /// The last time that the problem was present.

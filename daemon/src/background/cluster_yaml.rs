@@ -171,9 +171,10 @@ fn prune_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError>
     Ok(())
 }
 
-/// The path for saving an edit made at `seconds`. Its number is higher than all existing ones.
-/// Otherwise the newest edit would be pruned first after the clock is set back, and two edits in
-/// one second would collide.
+/// Returns the path `edited-<number>.yaml` for a manual edit that was detected at the Unix time
+/// `seconds`. The number is that time, raised above all existing numbers if necessary. Otherwise
+/// the newest edit would be pruned first after the clock is set back, and two edits in one second
+/// would collide.
 fn edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
     let last = list_numbered_files(folder, "edited-").unwrap_or_default().pop();
     let number = last.map_or(seconds, |(last, _)| seconds.max(last.saturating_add(1)));
@@ -199,7 +200,8 @@ pub async fn run_config_publisher(engine: Arc<Engine>) {
         if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
             let begun = Instant::now();
             last = publish_revision(&engine, &folder, state, last, &cache).await;
-            // A large configuration that changes all the time is published less often.
+            // Pause in proportion to the duration of the write, so that a large configuration with
+            // frequent changes is published less often.
             tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(begun.elapsed() * PAUSE_FACTOR)).await;
         }
         tokio::select! {
@@ -221,7 +223,7 @@ async fn publish_revision(
     last: Option<(u64, String)>,
     cache: &Arc<Mutex<YamlRenderCache>>,
 ) -> Option<(u64, String)> {
-    // A file that a daemon published is overwritten, and a hand-edited one is saved first.
+    // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
     if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited_by_hand(&file))
     {

@@ -18,7 +18,7 @@ pub async fn monitor_disk_space(engine: Arc<Engine>) {
         engine.metrics.low_disk_space.store(!engine.space.has_enough_space(), Ordering::Relaxed);
         let missing = engine.metrics.snapshot_missing.time_since_failure();
         if reserve_released || missing.is_some_and(|ago| ago >= SNAPSHOT_RETRY_DELAY) {
-            // A snapshot allows the log before it to be compacted.
+            // Request a raft snapshot, so that the log can be compacted to free disk space.
             engine.proposer.request_snapshot();
         }
         if reserve_released {

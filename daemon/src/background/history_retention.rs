@@ -43,10 +43,12 @@ pub async fn enforce_retention(engine: Arc<Engine>) {
     }
 }
 
-/// Lower bound for the cluster-wide size limit of the history: one segment.
+/// The lowest value that is used for the cluster-wide size limit of the history. It is the size of
+/// one segment file.
 const CLUSTER_LIMIT_MIN: u64 = 64 << 20;
 
-/// The history's size limit: the smaller of this node's and the cluster's (`job_retention`).
+/// The history's size limit: the smaller of this node's setting and the cluster-wide limit that the
+/// job `job_retention` sets.
 pub fn history_size_limit(engine: &Engine) -> u64 {
     let own = engine.settings.load().history.bytes_max.0;
     match tiebeam_core::general_settings::integer_setting(

@@ -86,7 +86,8 @@ impl LeadershipTracker {
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
-        // Wait until there is a master, because only a master records that a member is back online.
+        // Do nothing until there is a master. Only a master records events, so an outage that ended
+        // before then would never get its `back` event.
         if role.leader.is_none() || (role.leads && !is_master) {
             return;
         }

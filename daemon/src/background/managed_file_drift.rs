@@ -1,4 +1,5 @@
-//! Compares this node's managed files with what it wrote, and forgets removed templates.
+//! Detects manual changes (drift) of the files that templates wrote on this node. It also deletes
+//! this node's records of templates that have been removed.
 
 use crate::cluster::lock;
 use crate::engine::Engine;
@@ -28,7 +29,7 @@ fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
                 Vec::from_iter(folder.drifted_paths().iter().map(|it| it.display().to_string()));
             drifted.extend((!paths.is_empty()).then_some((name, paths)));
         } else if !state.has_lock_conflict(&[rollout_lock(&name)]) {
-            // The next scan tries again.
+            // Ignore a failed removal, because the next scan tries again.
             let _ = folder.remove();
         }
     }

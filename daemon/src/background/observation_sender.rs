@@ -12,7 +12,8 @@ use tiebeam_core::feature_level;
 use tiebeam_core::node_observation::{AuditObservation, NodeObservedClusterEvent};
 use tiebeam_core::raft_proposal::Body;
 
-/// Interval for collecting the counts of repeated logins and denials.
+/// Repeated logins and denied calls are only counted. At this interval, the counts are turned into
+/// audit records.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay for batching audit records, so that a flood of them creates few log entries.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
@@ -26,8 +27,8 @@ pub fn spool_event(engine: &Engine, event: NodeObservedClusterEvent) {
     spool_event_after_index(engine, engine.applied.state().applied, event);
 }
 
-/// Spools an event that happened after this node had applied the log index `after`. Below feature
-/// level 3, events stay in the spool file and are not sent.
+/// Queues an event for the history, ordered after the log index `after`. While the cluster is below
+/// feature level 3, which introduced events, they stay in the spool file and are not sent.
 pub fn spool_event_after_index(engine: &Engine, after: u64, event: NodeObservedClusterEvent) {
     drop(engine.observations.append_observations(after, vec![AuditObservation::Event(event)]));
 }

@@ -1,7 +1,9 @@
-//! Runs one agent process for each database instance of this node, and sends it its spec.
+//! Runs one agent process for each PostgreSQL instance of this node, and sends each agent the
+//! desired state (spec) of its instance.
 //!
-//! An agent is never killed here. When its input closes, it ends with its PostgreSQL, so a database
-//! outlives the daemon, and an instance that State does not know is left alone.
+//! This module never kills an agent. An agent whose standard input closes keeps running until its
+//! PostgreSQL server exits. A database therefore outlives the daemon, and an instance that the
+//! replicated state does not list is left alone.
 
 use crate::engine::{Engine, postgres_process};
 use crate::state::task_supervisor::stop_on_panic;
@@ -16,16 +18,19 @@ use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDataba
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 
-/// The interval at which specs are sent even without a change.
+/// The interval at which each agent is sent the desired state of its instance, even if that state
+/// is unchanged.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps the agents in line with State until the node stops.
+/// Starts an agent for each database instance that the replicated state assigns to this node, and
+/// keeps the agents' input up to date. Runs until the node stops.
 pub async fn run_database_agents(engine: Arc<Engine>) {
     let mut agents: BTreeMap<String, watch::Sender<PostgresAgentInput>> = BTreeMap::new();
     while !engine.stop.is_cancelled() {
         let state = engine.applied.state();
-        // A node that still replays its log could give an agent an older spec than it has followed.
+        // Send nothing while this node still replays its log. An agent could otherwise get a
+        // desired state that is older than one it has already acted on.
         let may_act = engine.cluster.is_caught_up() && !state.databases.is_empty();
         let inputs = if may_act { build_agent_inputs(&engine, &state) } else { BTreeMap::new() };
         agents.retain(|id, _| inputs.contains_key(id));
@@ -54,7 +59,7 @@ pub async fn wait_for_database_change(engine: &Engine, known: &State) {
         let state = engine.applied.state();
         !state.databases.ptr_eq(&known.databases) || revision(&state) != revision(known)
     };
-    // The sender lives as long as the engine.
+    // The wait cannot fail, because the watch channel's sender lives as long as the engine.
     let _ = applied.wait_for(has_changed).await;
 }
 
@@ -75,7 +80,8 @@ fn build_agent_input(
     let raft_id = state.members.get(&node)?.raft_id;
     let has_master = engine.cluster.online_leader().is_some();
     let spec = PostgresInstanceSpec::for_node(database, node, raft_id, has_master)?;
-    // A held database may have lost its passwords in a restore, and its agents need none.
+    // After `recover` or `restore`, a database is frozen (held) and may have lost its passwords.
+    // Its agents need no passwords in that state, so empty ones are used.
     let passwords = postgres_process::decrypt_database_passwords(engine, state, &database.name);
     let passwords =
         passwords.or(database.is_held_after_recovery().then(DatabasePasswords::default))?;
@@ -108,7 +114,8 @@ async fn keep_agent_running(
 ) {
     while let Err(error) = run_agent_process(&engine, &id, &mut inputs).await {
         tracing::warn!(database = id, %error, "a database's agent has ended, and is started again");
-        // Its last status stays, and turns into a failure if no new agent answers.
+        // Keep the agent's last status. The master treats the instance as failed if no new agent
+        // updates that status in time.
         if !engine.sleep_unless_stopped(RESTART_DELAY).await || inputs.has_changed().is_err() {
             break;
         }
@@ -116,7 +123,9 @@ async fn keep_agent_running(
     engine.database_statuses.set_local_status(&id, None);
 }
 
-/// Starts an agent, and relays its lines until the instance is not wanted any more.
+/// Starts an agent process, writes each new input to it as a JSON line, and stores each status line
+/// that it prints. Returns `Ok` when this node no longer runs the instance, and an error if the
+/// agent exits.
 async fn run_agent_process(
     engine: &Engine,
     id: &str,

@@ -6,9 +6,9 @@
 //! stepped since the daemon started.
 //!
 //! This module never sets a clock. A suspect clock is reported in `/health`, in `cluster_info`, by
-//! a metric and, through `notices`, by an event. A node with a suspect clock postpones renewing and
-//! signing certificates. `clock_accept` clears the suspicion. State then stores the accepted offset
-//! until the clock is correct again.
+//! a metric and by an event. A node with a suspect clock postpones renewing and signing
+//! certificates. The job `clock_accept` clears the suspicion. The replicated state then stores the
+//! accepted offset until the clock is correct again.
 
 use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;

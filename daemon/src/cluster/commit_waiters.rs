@@ -15,7 +15,8 @@ struct ApplyWaiterQueue {
 }
 
 impl ClusterWideApplyWaiters {
-    /// Resolves when `wake_up_to` reaches `index`.
+    /// Returns a receiver that resolves once `wake_waiters_up_to` is called with `index` or a
+    /// higher log index.
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,7 @@
 //! Decides which voters may lead, and ranks them as successors of the master.
 //!
-//! The rules are pure functions of State and the members' progress reports. `reconcile` and every
-//! leadership transfer use them.
+//! The rules are pure functions of the replicated state and the members' progress reports. The
+//! membership loop and every leadership transfer use them.
 
 use super::{ClusterHandle, MemberProgressReport};
 use tiebeam_core::State;
@@ -63,7 +63,8 @@ fn report_allows_leading(report: Option<&MemberProgressReport>) -> bool {
     report.is_none_or(|report| !report.cannot_lead)
 }
 
-/// Whether both its affinity and its last report allow a voter to become the master.
+/// Whether a voter may become the master. Its configured priority (affinity) must allow that, and
+/// its last progress report must not have `cannot_lead` set.
 pub fn is_eligible_leader(cluster: &ClusterHandle, state: &State, raft_id: u64) -> bool {
     let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
     node.is_some_and(|node| affinity_allows_leading(state, node))

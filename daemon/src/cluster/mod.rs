@@ -70,7 +70,7 @@ pub struct ClusterHandle {
     commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
-    /// The newest index that was reported to a caller as committed.
+    /// The highest log index for which a caller was told that the wait for the members is over.
     reported_committed: AtomicU64,
     /// The snapshot that this node must fetch.
     pub snapshot_offers: SnapshotOfferSlot,
@@ -92,7 +92,8 @@ pub struct ClusterHandle {
     pub stop_notices: stop_notice::PeerStopNotices,
 }
 
-/// Lets the raft thread send to peers, without giving that thread access to the rest of `Cluster`.
+/// Lets the raft thread send to peers, without giving that thread access to the rest of
+/// `ClusterHandle`.
 pub struct ClusterRaftSender(pub Arc<ClusterHandle>);
 
 impl RaftPeerSender for ClusterRaftSender {
@@ -209,7 +210,7 @@ impl ClusterHandle {
 
     /// Installs the peer connections once they have been started.
     pub fn set_peers(&self, peers: Arc<Peers>) {
-        // This function is called only once, at the start.
+        // The `set` cannot fail, because this function is called only once, at startup.
         let _ = self.peers.set(peers);
     }
 
@@ -246,7 +247,7 @@ impl ClusterHandle {
         self.caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether [`ClusterHandle::mark_caught_up`] was called.
+    /// Whether this node has applied every entry that was committed before this process started.
     pub fn is_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
     }
@@ -285,7 +286,7 @@ impl ClusterHandle {
         }
     }
 
-    /// A member's last report, to any master.
+    /// A member's last progress report, even if it was sent in an earlier term.
     pub fn last_member_report(&self, raft_id: u64) -> Option<MemberProgressReport> {
         lock(&self.reports).get(&raft_id).copied()
     }
@@ -380,14 +381,16 @@ impl ClusterHandle {
         )
     }
 
-    /// Whether the change at `index` needs no more waiting, because every online member has applied
-    /// it or it was already reported as committed. Later callers get the same answer.
+    /// Whether a caller can stop waiting for the change at log index `index`. This is true once
+    /// every online member has applied the change, or once an earlier caller's wait for it has
+    /// timed out. It is stricter than raft's commit by a majority.
     pub fn is_committed(&self, index: u64) -> bool {
         self.cluster_wide_applied_index() >= index
     }
 
-    /// Waits at most `commit_wait_ms` for the locally applied change at `index` to be committed.
-    /// Returns `None` if this node lost leadership, because only the master may confirm a commit.
+    /// Waits at most `commit_wait_ms` until every online member has applied the change at `index`,
+    /// which this node has already applied. Returns `None` if this node lost leadership, because
+    /// only the master may confirm the change.
     pub async fn wait_committed(&self, index: u64) -> Option<ConfigPropagationStatus> {
         let begin = tokio::time::Instant::now();
         let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -477,7 +480,7 @@ impl ClusterHandle {
         DurableHistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
     }
 
-    /// Whether this node considers that member the leader.
+    /// Whether this node considers the member with this raft id to be the leader.
     pub fn is_following(&self, raft_id: u64) -> bool {
         self.role.borrow().leader == Some(raft_id)
     }

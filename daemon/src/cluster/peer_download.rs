@@ -63,8 +63,9 @@ impl ClusterHandle {
             .await
     }
 
-    /// Appends the rest of `wanted` to `file`, and verifies the whole. `may_continue` is asked
-    /// before each chunk is written.
+    /// Downloads the bytes of `wanted` that `file` does not have yet, and then verifies the SHA-256
+    /// of the complete file. `may_continue` is called before each chunk is written, and stops the
+    /// download by returning false.
     pub async fn download(
         &self,
         wanted: &PeerDownloadRequest<'_>,

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// Timeout for a request that the peer can answer immediately.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The size limit of a response. It fits a call's result, a file's content, or the digests of a
-/// million outputs.
+/// The size limit of a response. It is large enough for a call's result, a file's content, or a
+/// list of a million blob digests.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, thiserror::Error)]

@@ -18,7 +18,8 @@ pub(super) struct ControllerJobRequest {
     pub name: &'static str,
     pub params: Value,
     pub reason: String,
-    /// The kind and subject under which a failed attempt is reported as a problem.
+    /// The key under which a failed attempt is reported as a health problem: a kind such as
+    /// `revert`, and the affected job or device. With `None`, failures are not reported.
     pub problem: Option<(&'static str, String)>,
 }
 

@@ -15,7 +15,8 @@ use tiebeam_proto::time::Time;
 #[derive(Default)]
 pub(super) struct CronController {
     timer: ScheduleDueTimeCache,
-    /// Present while a schedule's time zone is unknown on this node.
+    /// Holds the reported health problem for as long as this node lacks the time zone of a
+    /// schedule.
     zone_problem: Option<TaskLastErrorHandle>,
 }
 
@@ -43,7 +44,7 @@ impl CronController {
         }
     }
 
-    /// The time until the next due time, if that is in the future.
+    /// The time until the next scheduled run is due, or `None` if no run lies in the future.
     pub fn time_until_due(&self, now: Time) -> Option<Duration> {
         let remaining_us = self.timer.earliest_due()?.0.checked_sub(now.0)?;
         u64::try_from(remaining_us).ok().map(Duration::from_micros)

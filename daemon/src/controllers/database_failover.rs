@@ -1,6 +1,9 @@
-//! The master's loop for databases: it collects the instances' statuses, and proposes the steps of
-//! failover. A step is a log entry and not a job, because a job could wait for a lock. The loop
-//! also starts the jobs that replace a dead node by a reserve, and that end an overflowing archive.
+//! The master's failover loop for databases. It collects the statuses of all PostgreSQL instances,
+//! and proposes each step of a failover. A step is a log entry and not a job, because a job might
+//! have to wait for a lock.
+//!
+//! The loop also starts two kinds of job. One replaces a dead node with a reserve node. The other
+//! stops WAL archiving when too much unarchived WAL has piled up, or the archive volume is gone.
 
 use super::controller_job_runner::{self, ControllerJobRequest};
 use crate::background::postgres_agent_supervisor::wait_for_database_change;
@@ -18,14 +21,16 @@ use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_databases::wal_archive::WalArchiveConfig;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The longest pause between two decisions. A status or a step ends the pause early.
+/// The longest pause between two rounds of failover decisions. A new instance status or an applied
+/// failover step starts the next round early.
 const TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_millis(250);
 const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The pause between two polls of a node. It limits the rate while statuses change all the time.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs until the node stops.
+/// Runs the failover loop whenever this node is the master and there are databases, until the node
+/// stops.
 pub async fn run_database_failover(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(IDLE_TICK).await {
         if engine.is_master() && !engine.applied.state().databases.is_empty() {
@@ -35,7 +40,8 @@ pub async fn run_database_failover(engine: Arc<Engine>) {
     }
 }
 
-/// Runs while this node is the master in one term, and there are databases.
+/// Polls the database instances and proposes failover steps. Returns when this node loses
+/// leadership, the term changes, or no database is left.
 async fn run_failover_for_term(engine: &Arc<Engine>) {
     let term = engine.applied.state().term;
     let mut polls: BTreeMap<u32, AbortOnDropHandle<()>> = BTreeMap::new();
@@ -105,7 +111,8 @@ async fn run_failover_for_term(engine: &Arc<Engine>) {
     }
 }
 
-/// Starts `db_suspend_nodes`, and repeats it until the task is aborted.
+/// Runs the job `db_suspend_nodes`, so that a reserve node replaces the dead `node`. The job is
+/// repeated until the task is aborted.
 fn run_node_replacement_job(
     engine: &Arc<Engine>,
     name: &str,
@@ -121,7 +128,8 @@ fn run_node_replacement_job(
     controller_job_runner::repeat_job_until_aborted(engine.clone(), job)
 }
 
-/// Marks the archive as ended, so that the primary drops the WAL that waits for it.
+/// Runs a job that marks the database's WAL archive as ended. The primary then discards the WAL
+/// segments that it could not archive.
 fn stop_wal_archiving(
     engine: &Arc<Engine>,
     database: &ResolvedDatabase,

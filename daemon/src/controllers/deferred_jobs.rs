@@ -1,4 +1,5 @@
-//! Moves deferred jobs into the queue when their `not_before` has come.
+//! Moves each deferred job into the job queue once its earliest start time (`not_before`) is
+//! reached.
 
 use crate::engine::Engine;
 use tiebeam_core::State;

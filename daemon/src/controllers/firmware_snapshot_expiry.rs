@@ -1,4 +1,4 @@
-//! Deletes a firmware snapshot when its `expires` has passed.
+//! Deletes a firmware snapshot once the time in its `expires` field has passed.
 
 use super::controller_job_runner::ControllerJobRequest;
 use serde_json::json;

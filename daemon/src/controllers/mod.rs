@@ -28,7 +28,7 @@ use unconfirmed_change_revert::ConfigChangeToRevert;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A job that the configuration requires, either immediately or at a later time.
+/// A job that the master must start by itself, either immediately or at a later time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum AutoStartedJob {
     Return(DeviceReservedByJob),

@@ -1,4 +1,5 @@
-//! Starts the rollouts of templates with `auto`.
+//! Starts a rollout for each template that has the `auto` flag, after the template, its values or
+//! its nodes have changed.
 
 use super::controller_job_runner::ControllerJobRequest;
 use crate::engine::Engine;

@@ -1,4 +1,5 @@
-//! Reverts a change whose time for a confirmation is over, or whose rollout has failed.
+//! Reverts a configuration change that was not confirmed before its deadline, or whose template
+//! rollout has failed.
 
 use super::controller_job_runner::ControllerJobRequest;
 use serde_json::json;

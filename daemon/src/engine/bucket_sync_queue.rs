@@ -1,4 +1,5 @@
-//! The paths of bucket files for which this node's disk may differ from State.
+//! The queue of bucket files that this node has to sync, because its disk may differ from the
+//! replicated state.
 
 use crate::cluster::lock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +16,22 @@ pub struct BucketSyncQueue {
     pub queued: Notify,
     /// Lets one task at a time work on a path.
     pub paths: Arc<KeyedLimiter>,
-    /// Lets one task at a time fetch a digest.
+    /// Ensures that only one task at a time downloads the content with a given digest.
     pub digests: Arc<KeyedLimiter>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileSyncFailure {
-    /// Neither this node nor one that answers has the bytes.
+    /// Neither this node nor any responding member has the file's content.
     Missing,
     Local(String),
 }
 
 #[derive(Default)]
 pub struct BucketSyncQueueState {
-    /// The list that the disk and the other fields together account for. `None` until the node has
-    /// caught up.
+    /// The list of bucket files at the last comparison with the replicated state. Each file in it
+    /// is either synced, in `queue` or in `failures`. The list is `None` until the node has caught
+    /// up.
     listed: Option<BucketFiles>,
     queue: BTreeSet<Arc<str>>,
     /// The paths whose last attempt failed.
@@ -61,20 +63,23 @@ impl BucketSyncQueue {
 }
 
 impl BucketSyncQueueState {
-    /// Queues the paths that changed since the last call.
+    /// Queues each bucket file that was added, changed or removed in the replicated state since the
+    /// last call.
     pub fn queue_changed_paths(&mut self, state: &State) {
         if let Some(before) = self.listed.replace(state.files.clone()) {
             self.queue.extend(bucket_files::changed_paths(&before, &state.files));
         }
     }
 
-    /// The first queued path after `last`, or else the first of all.
+    /// Picks the next queued path that is not being synced. The search starts after `last` and
+    /// wraps around, so that every path gets its turn.
     pub fn next_queued_path(&self, last: &str, is_busy: impl Fn(&str) -> bool) -> Option<Arc<str>> {
         let later = self.queue.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
         later.chain(&self.queue).find(|path| !is_busy(path)).cloned()
     }
 
-    /// Takes a path out of the queue, and returns whether there is work to do for it.
+    /// Removes a path from the queue. Returns true if the path needs a sync, because it was queued
+    /// or its last sync failed.
     pub fn take(&mut self, path: &str) -> bool {
         self.queue.remove(path) || self.failures.contains_key(path)
     }

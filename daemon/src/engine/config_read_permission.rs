@@ -1,4 +1,5 @@
-//! The right to read a path of the configuration, for answers that no job gives.
+//! Checks a user's permission to read a configuration path, for RPC methods that return
+//! configuration data without running a job.
 
 use super::Engine;
 use serde_json::json;
@@ -6,8 +7,10 @@ use tiebeam_core::ConfigPath;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_proto::{ErrorCode, RpcError};
 
+/// Applies the permission check of the job `config_get` to `path`.
+///
 /// # Errors
-/// `config_get` would not show this path to the user, or not its secrets with `reveal`.
+/// The user may not read this path, or `reveal` is set and the user may not see its secrets.
 pub fn authorize_config_read(
     engine: &Engine,
     user: &str,

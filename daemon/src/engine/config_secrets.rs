@@ -18,7 +18,7 @@ pub fn decrypt_secret<T: DeserializeOwned>(
     serde_json::from_slice(plain.expose()).ok()
 }
 
-/// Spells a text as Python's `json.dumps` does.
+/// Escapes non-ASCII characters as `\uXXXX`, as Python's `json.dumps` does.
 fn escape_non_ascii(text: &str) -> String {
     let spell = |unit: u16| match u8::try_from(unit) {
         Ok(ascii @ ..0x7f) => char::from(ascii).to_string(),
@@ -27,7 +27,8 @@ fn escape_non_ascii(text: &str) -> String {
     text.encode_utf16().map(spell).collect()
 }
 
-/// Adds each text and number in a secret value to `texts`, also as JSON spells it.
+/// Adds each string and number in a secret value to `texts`, the list of strings to redact from a
+/// command's output. Strings are also added in their JSON-escaped forms.
 pub fn collect_strings_to_redact(secret: &Value, texts: &mut Vec<Zeroizing<String>>) {
     match secret {
         Value::String(text) => {
@@ -45,8 +46,8 @@ pub fn collect_strings_to_redact(secret: &Value, texts: &mut Vec<Zeroizing<Strin
     }
 }
 
-/// Replaces the sealed secrets in a value of the configuration by their plain values, and adds
-/// those to `texts`. Returns `None` if this node lacks a key.
+/// Decrypts all secrets inside a configuration value in place, and adds their plaintexts to `texts`
+/// for redaction. Returns `None` if this node lacks a cluster key that is needed.
 pub fn decrypt_secrets_in_place(
     engine: &Engine,
     value: &mut Value,

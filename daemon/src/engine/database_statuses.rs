@@ -1,5 +1,6 @@
-//! The latest statuses of database instances: those of this node's agents, and on the master those
-//! of all nodes. Statuses are never replicated, so a new master collects them anew.
+//! The latest statuses of PostgreSQL instances. Every node stores the statuses that its own agent
+//! processes report, and the master also collects those of all nodes. Statuses are never
+//! replicated, so a new master collects them again.
 
 use super::Engine;
 use serde::{Deserialize, Serialize};
@@ -16,19 +17,19 @@ use tokio::sync::watch;
 
 /// A node answers the master's poll after this time, even if no status has changed.
 const LONG_POLL: Duration = Duration::from_millis(400);
-/// An older status decides nothing.
+/// A status that is older than this counts as unknown.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
 /// An agent that is silent for this long has failed, most likely on a hung disk.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node is offline when it has not answered for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The shorter timeout for a node that raft has lost contact with, too.
+/// Replaces `NODE_TIMEOUT` for a node whose raft connection is silent too.
 const DISCONNECTED_NODE_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// A node's response to the master's poll.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeDatabaseStatuses {
-    /// Rises with each change of a status.
+    /// A counter that increases whenever one of the node's statuses changes.
     pub version: u64,
     /// Each status with its age in milliseconds, by the database's id.
     pub statuses: BTreeMap<String, (PostgresInstanceStatus, u64)>,
@@ -38,7 +39,8 @@ pub struct NodeDatabaseStatuses {
 pub struct DatabaseStatusTable {
     local: Mutex<BTreeMap<String, (PostgresInstanceStatus, Instant)>>,
     local_version: watch::Sender<u64>,
-    /// The time of each node's last response, or of the first poll while there is none.
+    /// Each node's last response to the master's poll, with its arrival time. Until a node has
+    /// responded, the time is that of the first poll.
     collected: watch::Sender<BTreeMap<u32, (Instant, Option<NodeDatabaseStatuses>)>>,
     /// Directories in this node's volumes that belong to no database.
     pub unknown_directories: watch::Sender<Vec<std::path::PathBuf>>,
@@ -64,13 +66,15 @@ impl DatabaseStatusTable {
         }
     }
 
-    /// The status of one of this node's agents, unless it is too old to decide anything.
+    /// The status of this node's instance of a database, or `None` if it is missing or older than
+    /// `STATUS_AGE_MAX`.
     pub fn recent_local_status(&self, id: &str) -> Option<PostgresInstanceStatus> {
         let (status, received) = self.lock_local_statuses().get(id).cloned()?;
         (received.elapsed() <= STATUS_AGE_MAX).then_some(status)
     }
 
-    /// Waits briefly for a version other than `known`, and returns this node's statuses.
+    /// Answers the master's long poll. Waits up to `LONG_POLL` until the change counter differs
+    /// from `known`, and returns this node's statuses.
     pub async fn long_poll_local_statuses(&self, known: u64) -> NodeDatabaseStatuses {
         let mut versions = self.local_version.subscribe();
         let _ = tokio::time::timeout(LONG_POLL, versions.wait_for(|now| *now != known)).await;
@@ -85,7 +89,8 @@ impl DatabaseStatusTable {
         }
     }
 
-    /// Stores a node's response. `None` marks the first poll of the node.
+    /// Stores a node's response to the master's poll. Pass `None` when polling of the node begins,
+    /// to start its timeout.
     pub fn store_node_statuses(&self, node: u32, response: Option<NodeDatabaseStatuses>) {
         self.collected.send_modify(|nodes| drop(nodes.insert(node, (Instant::now(), response))));
     }
@@ -103,7 +108,8 @@ impl DatabaseStatusTable {
 }
 
 impl Engine {
-    /// The master's knowledge of one instance.
+    /// Returns the status of one database instance as the master last collected it, and whether the
+    /// instance's node is offline.
     fn database_instance_status(
         &self,
         state: &State,
@@ -156,7 +162,8 @@ impl Engine {
         let Some(status) = self.database_statuses.recent_local_status(&database.config.id) else {
             return false;
         };
-        // A primary that has lost both the master and its standbys has probably been replaced.
+        // A primary that can reach neither the cluster's master nor any synchronous standby has
+        // probably been replaced by a failover.
         let is_cut_off = self.cluster.online_leader().is_none()
             && !state.synchronous.is_empty()
             && !state.synchronous.iter().any(|node| status.standbys.contains_key(node));

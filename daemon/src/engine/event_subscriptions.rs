@@ -233,7 +233,7 @@ impl PolledEventSubscriptions {
             let text = format!("you have {PER_USER_MAX} subscriptions already");
             return Err(RpcError::new(ErrorCode::TooBusy, text).hint("end some with unsubscribe"));
         }
-        // Ids start at a random number, so that an id from an earlier process never matches another
+        // Ids are random, so that an id from an earlier daemon process never matches another
         // client's subscription.
         let number =
             crate::local::keys::cluster_key::random_bytes::<8>().map_err(|_| rng_error())?;

@@ -27,9 +27,9 @@ use tiebeamd_store::history::{
     PAGE_RECORDS_MAX, record_changes_path,
 };
 
-/// The maximum difference between a record's time in the index and the time in the record itself. A
-/// config change is indexed by its commit timestamp, and an event that a node observed is indexed
-/// by the times of the records around it.
+/// The maximum difference between a record's time in the search index and the time in the record
+/// itself. The two differ because the index lists a config change under its commit time, and an
+/// event under the times of the neighbouring records.
 const MARGIN_US: i64 = 60_000_000;
 /// Clock offsets up to this size are not corrected.
 const TOLERANCE_US: i64 = 1_000_000;
@@ -39,14 +39,15 @@ const STEPS_MAX: usize = 1000;
 /// The maximum number of config changes that are buffered for sorting by revision. Sorting is
 /// needed because one log entry can archive many changes, in job id order.
 const UNSORTED_MAX: usize = 20_000;
-/// The maximum number of pages of same-named jobs that are searched for a successful one.
+/// The maximum number of result pages that `find_previous_success` reads.
 const SEARCH_PAGES_MAX: usize = 20;
 
 /// Scans the history, but only up to the newest record as of the given replicated state.
 pub struct HistoryScanner<'a> {
     engine: &'a Engine,
     state: Arc<State>,
-    /// The current offset of the master's clock. Positive means ahead.
+    /// The current error of the master's wall clock, in microseconds. It is positive if the clock
+    /// is ahead.
     off_us: i64,
     steps: OnceCell<Vec<(u64, Seen)>>,
 }
@@ -62,9 +63,10 @@ struct RecordsBetweenClockSteps {
 }
 
 impl RecordsBetweenClockSteps {
-    /// Returns the clock offset with which a record's corrected time falls in the queried period,
-    /// if there is one. A clock jump is logged slightly after it happens, so the records just
-    /// before that log entry may already have the new time.
+    /// Tests whether a record lies in the queried period after its time is corrected for the
+    /// clock's error, and returns the correction that was used. A record close to the next clock
+    /// jump is also tested with the correction after that jump. A jump is logged slightly after it
+    /// happens, so such a record may already have the new time.
     fn clock_offset_if_in_period(
         &self,
         query: &HistoryRecordQuery,
@@ -163,8 +165,9 @@ impl<'a> HistoryScanner<'a> {
         Ok(self.engine.history.record(index).map_err(to_job_error)?.map(|record| record.canonical))
     }
 
-    /// The records of config changes that have no commit timestamp yet, newest first. The records
-    /// get provisional indices after the head of the hash chain.
+    /// The records of config changes that are applied but not yet in the history, because they have
+    /// no commit timestamp yet. They are returned newest first, with provisional indices that
+    /// follow the newest history record.
     fn unarchived_config_changes(
         &self,
         owner: Option<&JobVisibilityScope>,

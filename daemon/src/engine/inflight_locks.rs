@@ -1,5 +1,6 @@
-//! The table of in-flight locks ([`tiebeam_executor::call_admission::InFlightJobLocks`]) that this
-//! node's calls share. A guard releases a call's locks however the call ends.
+//! The locks of jobs that this node has proposed but not yet applied
+//! ([`tiebeam_executor::call_admission::InFlightJobLocks`]). All calls on this node share the
+//! table. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
@@ -23,7 +24,8 @@ impl InflightJobLockTable {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves a job's locks if the job can complete in a single log entry.
+    /// Reserves a job's locks for the fast path, on which a single log entry both submits and
+    /// completes the job. Returns `None` if the job cannot take that path.
     pub fn try_reserve_locks(
         &self,
         state: &State,

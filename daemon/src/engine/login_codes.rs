@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeamd_front::service_trait::RpcCallContext;
 
-/// The lifetimes of a download code and a login code. A login gets longer, because the browser
-/// first shows a certificate warning.
+/// The lifetimes of a download code and a login code. A login code lives longer, because the user
+/// may first have to dismiss the browser's certificate warning.
 const LIFETIMES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
 const PER_USER_MAX: usize = 64;
 

@@ -10,7 +10,8 @@ use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
 use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
 
-/// The API tokens whose use this node has reported in this hour.
+/// Limits this node to one report per hour that an API token was used. The quota is keyed by token
+/// id instead of user name.
 static REPORTED_USES: LazyLock<PerUserHourlyQuota> = LazyLock::new(PerUserHourlyQuota::default);
 
 /// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
@@ -36,7 +37,8 @@ pub async fn store_rehashed_password(engine: &Engine, login: &auth::Authenticate
     let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
 }
 
-/// Notes the use of an API token in State, once an hour at most. The call does not wait for that.
+/// Records the last use of an API token in the replicated state, at most once an hour. The proposal
+/// runs in the background, so the client's call is not delayed.
 pub fn note_api_token_use(engine: &Arc<Engine>, caller: &AuthenticatedCaller) {
     let AuthMethod::ApiToken { id, .. } = &caller.via else { return };
     let state = engine.applied.state();

@@ -1,7 +1,7 @@
 //! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
 //! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
-//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`,
+//! The submodules contain small shared tables (`inflight_locks`, `waiting_call_limits`,
 //! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
@@ -81,7 +81,7 @@ pub struct Engine {
     pub database_statuses: database_statuses::DatabaseStatusTable,
     /// This member's firmware images and bucket files.
     pub file_store: Arc<tiebeamd_store::file_store::FileStore>,
-    /// The bucket files for which this member has work to do.
+    /// The bucket files that this member still has to fetch, copy or remove.
     pub pending_files: bucket_sync_queue::BucketSyncQueue,
     /// The last errors of the background work that this master is retrying.
     pub retry_errors: retry_errors::LastErrorByTask,
@@ -102,7 +102,8 @@ pub struct Engine {
     pub first_jobs: job_ownership::FirstJobByAccountCache,
     /// Per-user quota for the bytes of large parameters that read jobs add to the history.
     pub read_parameters: hourly_quota::PerUserHourlyQuota,
-    /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
+    /// Per-user quota for logouts. Each logout adds a revoked token to the replicated state, so the
+    /// quota applies while that list is nearly full.
     pub logouts: hourly_quota::PerUserHourlyQuota,
     pub published: ClusterYamlRevisionWatch,
     /// Monitors the free disk space.

@@ -20,7 +20,7 @@ use tokio::process::Command;
 pub fn postgres_command(program: &Path, mode: &str) -> Command {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, mode]);
-    // `PATH` is among the places where PostgreSQL's programs are searched.
+    // Keep only `PATH`, because the child also searches it for PostgreSQL's programs.
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.env("MIMALLOC_PURGE_DELAY", "0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -39,8 +39,9 @@ pub fn decrypt_database_passwords(
     Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
 }
 
-/// A remote volume with its secret key. A credential that cannot be opened gives keys that the
-/// store refuses, because no keys would mean the machine's role.
+/// Returns the backup location of the remote volume `name`, with its decrypted access keys. If the
+/// credential cannot be decrypted, dummy keys are used, which the object store rejects. Omitting
+/// the keys instead would make pgBackRest fall back to the machine's cloud role.
 pub fn backup_store_with_keys(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
     let entry = state.config.get_by_segments(&["remote_volumes", name])?;
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
@@ -62,7 +63,8 @@ pub fn backup_store_with_keys(engine: &Engine, state: &State, name: &str) -> Opt
     })
 }
 
-/// The standard input for one request. It may hold a password.
+/// Serializes one volume request as the standard input of `tiebeamd postgres`. The buffer is
+/// zeroized on drop, because it may contain a password.
 pub fn encode_volume_request(
     settings: &DatabaseNodeSettings,
     listen: IpAddr,
@@ -73,10 +75,10 @@ pub fn encode_volume_request(
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
 }
 
-/// Runs one request, and returns its output.
+/// Runs `tiebeamd postgres` for one volume request, and returns its standard output.
 ///
 /// # Errors
-/// The text says for the operator why the request failed.
+/// The process failed or timed out. The error is a message for the operator.
 pub async fn run_volume_request(
     program: &Path,
     input: &[u8],

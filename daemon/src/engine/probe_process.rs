@@ -46,8 +46,8 @@ pub fn probe_environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Creates the working directory for device actions. It is separate from the directory for
-/// read-only probe requests, which is emptied whenever the probe process for those requests starts.
+/// Creates the working directory for probe processes that change a device. Read-only requests use
+/// another directory, because theirs is emptied whenever their probe process starts.
 pub async fn create_device_action_dir(data: &Path) -> PathBuf {
     let folder = data.join(format!("{FOLDER}-acts"));
     // If this fails, the command fails to start and reports the reason.
@@ -151,8 +151,9 @@ async fn relay_probe_requests(
             waiting().insert(number, reply);
             input.write_all(&line).await?;
             input.write_all(b"\n").await?;
-            // The probe process remembers denied logins only while it runs, so its idle timeout
-            // must exceed the longest probe request plus `PAUSE_AFTER_DENIAL`.
+            // Let the idle probe process exit only after a long timeout. It remembers which BMCs
+            // rejected a login only while it runs, so the timeout must exceed the longest request
+            // plus `PAUSE_AFTER_DENIAL`.
             next = timeout(3 * PAUSE_AFTER_DENIAL, requests.recv()).await.ok().flatten();
         }
         Ok(())

@@ -77,7 +77,8 @@ fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
     serde_json::from_slice(&archived.canonical).ok().map(Arc::new)
 }
 
-/// Records of jobs that created a revision and have no commit timestamp yet, newest first.
+/// The records of config changes that are applied but not yet in the history, because they have no
+/// commit timestamp yet. The newest comes first.
 pub(super) fn unarchived_revision_records(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();

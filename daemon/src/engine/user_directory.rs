@@ -12,7 +12,7 @@ use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::feature_level;
 use tiebeamd_front::service_trait::ClientCertificate;
 
-/// The users of the applied State.
+/// Looks up user accounts and tokens in this node's replicated state.
 pub struct ReplicatedUserDirectory {
     applied: Arc<AppliedStatePublisher>,
     cluster: Arc<ClusterHandle>,
@@ -42,7 +42,8 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
 }
 
 fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
-    // A bucket's login has a revision too, but no certificate or token may stand for it.
+    // Accept only real user names. The pseudo-user that writes to a bucket has a credential
+    // revision too, but must not be able to log in by certificate or token.
     let credential_revision = state.user_entry_revision(name).filter(|_| is_user_name(name))?;
     let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);
@@ -70,7 +71,8 @@ impl UserAccountLookup for ReplicatedUserDirectory {
     }
 
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
-        // Check the setting again, because it may have changed since the connection was opened.
+        // Check `ssl.cert_verify` again, because client certificates may have been disabled since
+        // the connection was opened.
         accepts_client_certs(&self.applied.state())
             .then(|| certificate_user(certificate, &self.cluster_id))?
     }

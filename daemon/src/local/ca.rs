@@ -29,10 +29,10 @@ pub const CA_DAYS: u64 = 20 * 365;
 pub const LEAF_DAYS: u64 = 365;
 /// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
-/// The additional days by which the CA certificate is backdated. It is never renewed automatically,
-/// so it must stay valid even if the clock was ahead at `init`. The value is less than a node
-/// certificate's lifetime of one year, so that a node certificate dated at the CA's start is still
-/// valid.
+/// The additional days by which the CA certificate is backdated. The CA is never renewed
+/// automatically, so it must be valid even if the clock was ahead at `init`. The value is below the
+/// one-year lifetime of a node certificate. A node certificate that is issued at the earliest time
+/// the CA allows has therefore not expired at `init`.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -91,8 +91,9 @@ impl DiskSpaceMonitor {
         just_released
     }
 
-    /// Whether the disk of `folder` keeps its minimum of free space with `bytes` more. It measures
-    /// anew, because a transfer can fill a disk between two regular measurements.
+    /// Whether the disk of `folder` would still have its minimum of free space after `bytes` are
+    /// written. The free space is measured again, because a transfer can fill a disk between two
+    /// periodic measurements.
     pub fn has_room_for(&self, folder: &Path, bytes: u64, disk: &FreeDiskSpaceSettings) -> bool {
         let Ok(room) = rustix::fs::statvfs(folder) else { return self.has_enough_space() };
         let free = room.f_bavail.saturating_mul(room.f_frsize);

@@ -104,7 +104,8 @@ pub struct DataDirLock {
 }
 
 impl Drop for DataDirLock {
-    /// Closing is not enough, because a child process shares the lock from fork until exec.
+    /// Unlocks explicitly. Closing the file is not enough, because a forked child process shares
+    /// the lock until it calls exec.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }

@@ -128,7 +128,8 @@ impl ObservationSpool {
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
-        // The writer thread runs until the spool is dropped.
+        // Ignore a failed send. It happens only if the writer thread could not be started, and the
+        // rows are then reported from memory.
         let _ = self.writer.send(ObservationSpoolWrite::Append(lines, sender));
         drop(pending);
         if has_event {
@@ -213,8 +214,8 @@ impl ObservationSpool {
         access.take(BATCH_MAX).collect()
     }
 
-    /// Removes the rows that `next_access_batch` returned, once the cluster has recorded them. The
-    /// caller must pass the rows, because the cluster does not store their row numbers.
+    /// Removes the rows that `next_audit_record_batch` returned, once the cluster has recorded
+    /// them. The caller must pass the rows, because the cluster does not store their row numbers.
     pub fn drop_reported_audit_records(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());

@@ -7,7 +7,7 @@ use tiebeam_proto::plugin::{
     ARCHIVE_ENTRIES_MAX, MANIFEST_BYTES_MAX, MANIFEST_FILE, PluginManifest, ProgramFile,
 };
 
-/// The bytes of a file that hold its first line.
+/// The number of bytes that are read from the start of each file, to inspect its first line.
 const START_BYTES: u64 = 256;
 
 fn relative_path(entry: &tar::Entry<'_, impl Read>) -> io::Result<String> {
@@ -46,10 +46,11 @@ pub fn visit_files(
     Ok(())
 }
 
-/// Checks the whole archive, and returns its declaration.
+/// Validates every entry of a plug-in archive, and returns its parsed manifest.
 ///
 /// # Errors
-/// The first fault, for the administrator.
+/// The archive or its manifest is invalid. The message describes the first fault for the
+/// administrator.
 pub fn read_manifest(archive: impl Read) -> Result<PluginManifest, String> {
     let mut files = BTreeMap::new();
     let mut manifest = None;

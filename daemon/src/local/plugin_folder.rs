@@ -1,4 +1,5 @@
-//! The unpacked plug-ins and the folders of their runs: `<files.folder>/plugins`.
+//! Manages `<files.folder>/plugins`, which holds each unpacked plug-in version and a working
+//! directory for each plug-in job.
 
 use super::plugin_archive::visit_files;
 use std::fs::{self, File, Permissions};
@@ -15,10 +16,11 @@ const PLUGINS: &str = "plugins";
 const RUNS: &str = "runs";
 const UNPACKING: &str = "unpacking";
 
-/// Held while a version is unpacked or removed.
+/// Held while a plug-in version is unpacked or removed.
 static CHANGE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Every method blocks.
+/// The directory with the unpacked plug-ins and their jobs' working directories. Its methods do
+/// blocking I/O.
 #[derive(Clone, Debug)]
 pub struct PluginFolder {
     /// The canonical path of `files.folder`.
@@ -31,13 +33,14 @@ fn list_entry_names(folder: &Path) -> Vec<String> {
 }
 
 impl PluginFolder {
-    /// Creates the folders that do not exist yet.
+    /// Opens the plug-in directory below `files_folder`, and creates it if necessary.
     pub fn open(files_folder: &Path) -> io::Result<PluginFolder> {
         create_readable_dirs(&files_folder.join(PLUGINS).join(RUNS))?;
         Ok(PluginFolder { files_folder: files_folder.canonicalize()? })
     }
 
-    /// Returns `None` if no plug-in has run here.
+    /// Opens the plug-in directory without creating it. Returns `None` if no plug-in has run on
+    /// this node.
     pub fn open_existing(files_folder: &Path) -> Option<PluginFolder> {
         let folder = PluginFolder { files_folder: files_folder.canonicalize().ok()? };
         folder.job_dirs_root().is_dir().then_some(folder)
@@ -63,7 +66,8 @@ impl PluginFolder {
         !list_entry_names(&self.job_dirs_root()).is_empty()
     }
 
-    /// A version gets its name only when all its files are durable.
+    /// Unpacks a plug-in archive into a directory that is named after its digest. The files are
+    /// written to a staging directory, which is renamed only when all of them are durable.
     pub fn unpack(&self, archive: impl Read, digest: &str) -> io::Result<()> {
         let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let target = self.unpacked_path(digest);
@@ -71,7 +75,7 @@ impl PluginFolder {
             return Ok(());
         }
         let staging = self.unpacked_path(UNPACKING);
-        // It exists only after a crash.
+        // Remove any staging directory that a crash or a failed attempt left behind.
         let _ = fs::remove_dir_all(&staging);
         create_readable_dirs(&staging)?;
         visit_files(archive, |path, mode, content| {
@@ -90,7 +94,8 @@ impl PluginFolder {
         fs::rename(staging, target)
     }
 
-    /// Removes the versions and the folders of runs that nothing needs any more.
+    /// Removes the plug-in versions that are no longer used, and the working directories of jobs
+    /// that have ended.
     pub fn remove_unused(
         &self,
         is_version_used: impl Fn(&str) -> bool,
@@ -100,7 +105,8 @@ impl PluginFolder {
         let staging = self.unpacked_path(UNPACKING);
         let versions = list_entry_names(&self.files_folder.join(PLUGINS));
         for digest in versions.iter().filter(|name| is_digest(name) && !is_version_used(name)) {
-            // The rename comes first, so that a crash leaves no half version under its name.
+            // Move the plug-in version to the staging path before deleting it. A crash then cannot
+            // leave a half-deleted version that looks complete.
             let _ = fs::remove_dir_all(&staging);
             fs::rename(self.unpacked_path(digest), &staging)?;
             fs::remove_dir_all(&staging)?;

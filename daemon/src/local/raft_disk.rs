@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
 use tiebeamd_store::durable_file;
 
-/// A write waits this long for disk space. The node measures its free space every second, and
-/// releases its reserve when the disk is full.
+/// A write to a full disk is retried for this long. That gives the disk monitor, which runs every
+/// second, time to free space by deleting the reserve file.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(3);
 const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 

@@ -10,8 +10,8 @@ use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
-/// Parameters up to this estimated size count towards no byte limit, because the limit on the
-/// number of jobs already bounds their total.
+/// Job parameters up to this estimated size are exempt from the byte quotas. The limit on the
+/// number of jobs already bounds their total size.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
 const FULL_DISK: &str = "the disk of this node is full";
 const NEARLY_FULL_DISK: &str = "the disk of this node is nearly full";
@@ -80,7 +80,7 @@ fn charge_read_job_history_quota(
         .hint("call with `volatile`, which leaves no record"))
 }
 
-/// Checks that State has room for a job that may have to wait.
+/// Checks that the parameters of a job that must queue fit into the byte limits for waiting jobs.
 ///
 /// # Errors
 /// The parameters of this user's waiting jobs, or of all users' waiting jobs, would exceed their
@@ -114,9 +114,9 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Resul
         .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
 }
 
-/// Estimates the size of a job's parameters from both the record and the encrypted inputs. Both are
-/// needed, because the record lacks secret parameters and the ciphertext does not show how many
-/// values it holds.
+/// Estimates the size of a queued job's parameters as the larger of two sizes: the parameters in
+/// its record, and their encrypted copy. Either size alone can be too low. The record omits
+/// secrets, and the ciphertext's length ignores the overhead of each value.
 fn estimated_parameter_bytes(job: &Job) -> usize {
     let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
     let weight = weight_of_members(&job.record.parameters).max(sealed);

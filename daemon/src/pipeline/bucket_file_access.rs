@@ -19,7 +19,8 @@ use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
 const ASK_WAIT: Duration = Duration::from_secs(2);
 const FILE_CHECK_WAIT: Duration = Duration::from_secs(10);
 
-/// A node's JSON answer, or `None` if it gives none.
+/// Sends a GET request to another node and parses the JSON response. Returns `None` if the node is
+/// offline or sends no valid response in time.
 async fn get_json_from_node<T: DeserializeOwned>(
     engine: &Engine,
     node: u32,

@@ -1,9 +1,9 @@
-//! Runs a child job and waits for it. The child's key ensures that it starts only once, even across
-//! a failover.
+//! Runs a child job and waits for it. The parent names each child with a key, so that the child
+//! starts only once, even across a failover.
 //!
 //! A child job is admitted like any call of the same user, so a right that was revoked in the
-//! meantime takes effect. The child's id is recorded in the parent job. Until then, the child is
-//! found by its request id.
+//! meantime takes effect. The child's id is recorded in the parent job. Until the id is recorded,
+//! the child is found by a request id that is derived from the key.
 
 use super::submit;
 use crate::engine::Engine;
@@ -41,7 +41,8 @@ pub async fn run_child_job(
     let child = known.ok_or_else(|| JobError::failed("the child job has no id"))?;
     let mut end = engine.applied.wait_for_job_end(child);
     tokio::select! {
-        // The receive error can be ignored, because the sender outlives its waiters.
+        // Ignore the channel error. The sender is never dropped before it has signalled the end of
+        // the job.
         _ = &mut end => {}
         () = wait_for_job_stop(engine, sequence) => if !is_detached {
             tokio::select! {

@@ -86,8 +86,8 @@ async fn track_command(
     }
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
-        // The job ended without a known result for some command while this tracker was active. Wake
-        // the agent, so that it checks this command again.
+        // The job has ended, but the outcome of one of its commands is still unknown. Wake the
+        // command agent, so that it checks this command again now that its tracker is gone.
         engine.applied.notify_work_due();
     }
 }
@@ -140,7 +140,9 @@ async fn perform_agent_action(
     }
 }
 
-/// Completes a command's end with what only this node knows, and returns whether it is in the log.
+/// Adds the clock offset, the encrypted program result and the output hash's salt to a finished
+/// command's report, and proposes the report through the master. Returns whether the report reached
+/// the raft log.
 async fn report_command_result(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) -> bool {
     let ran = ended.record.started.is_some();
     ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
@@ -161,9 +163,9 @@ async fn report_command_result(engine: &Engine, job: &str, mut ended: Box<Comman
     is_logged
 }
 
-/// Generates a random salt for the hash of a command's output, so that an erased output cannot be
-/// guessed from its hash. Returns `None` below feature level `RECORDED`, where the cluster would
-/// drop the salt.
+/// Generates a random salt for the hash of a command's output, so that an output that was later
+/// erased cannot be guessed from its hash. Returns `None` while the cluster's feature level is
+/// below `RECORDED`, because records have no salt at those levels.
 fn generate_output_hash_salt(engine: &Engine) -> Option<String> {
     let is_supported = engine.applied.state().feature_level >= feature_level::RECORDED;
     let random = is_supported.then(random_bytes::<16>)?.ok()?;
@@ -290,9 +292,9 @@ async fn build_command_start(
     }
 }
 
-/// Periodically deletes the old command journals of archived jobs. The journals of commands with an
-/// indeterminate outcome are retained, because an empty journal counts as proof that the command
-/// never ran.
+/// Periodically deletes the old command journals of archived jobs. A journal is this node's on-disk
+/// record of a command's run. The journal of a command with an unknown outcome is kept, because a
+/// missing journal would be taken as proof that the command never ran.
 pub async fn prune_command_journals(engine: Arc<Engine>) {
     loop {
         tokio::select! {
@@ -311,12 +313,12 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
     }
 }
 
-/// The time at which a job was archived, in microseconds. It is the time of the job's last stage
-/// or, if the record is gone, of the last write to its journals.
+/// Returns the time at which a job was archived, in microseconds. That is the time of the job's
+/// last stage or, if its history record is gone, of the last write to its command journals.
 ///
-/// Returns `None` if the job is live or one of its commands still has an indeterminate outcome. The
-/// job's journals must then stay, because an empty journal counts as proof that the command never
-/// ran.
+/// Returns `None` if the job is still active or one of its commands has an unknown outcome. The
+/// journals must then be kept, because a missing journal would be taken as proof that the command
+/// never ran.
 fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     if !is_job_fully_archived(&engine.applied.state(), job) {
         return None;

@@ -7,7 +7,7 @@ use crate::local::self_restart;
 use tiebeam_jobs::environment_traits::DaemonProcessInfo;
 
 /// Returns a description of the daemon that runs on `node`, or `None` if the node does not respond.
-/// If that daemon's run id equals `ending`, the daemon is also restarted.
+/// Each start of a daemon has its own run id. If that id equals `ending`, the daemon also restarts.
 pub async fn query_or_restart_daemon(
     engine: &Engine,
     node: u32,

@@ -1,4 +1,5 @@
-//! Carries out the requests of database jobs: statuses, failover steps, questions and commands.
+//! Gives database jobs access to the cluster: reads a database's health, proposes failover steps,
+//! and runs read-only queries and commands on a node's database volumes.
 
 use super::job_environment::JobWorld;
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
@@ -17,7 +18,8 @@ use tiebeam_jobs::environment_traits::DatabaseAccess;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
 
-/// A job waits this long for missing statuses, as on a new master.
+/// The time for which a job waits until every database instance has reported its status. A newly
+/// elected master has no reports yet.
 const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -74,8 +76,9 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> 
     }
 }
 
-/// Proposes a job's step until it is in the log. A repeated step is harmless, because its first
-/// application changes the epoch or the restart number that it names.
+/// Proposes a database job's state change, and retries until the change is in the raft log. A
+/// duplicate entry has no effect. The change names the database's current epoch or restart number,
+/// and the first entry changes that number.
 async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result<(), JobError> {
     while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
         if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {
@@ -102,10 +105,11 @@ async fn query_node(
     serde_json::from_slice(&response).map_err(|error| error.to_string())?
 }
 
-/// Answers a question on this node.
+/// Runs a read-only request about a database volume on this node, in a `tiebeamd postgres` process.
 ///
 /// # Errors
-/// The request failed, or it would change something, which only a logged command may do.
+/// The request failed, or it is not read-only. A request that changes something must run as a job
+/// command, which is recorded in the raft log.
 pub async fn run_local_volume_query(
     engine: &Engine,
     request: VolumeNodeRequest,
@@ -148,7 +152,8 @@ fn encode_request_stdin(
     )
 }
 
-/// Makes a command run `tiebeamd postgres` with this request.
+/// Fills in `spec` so that the command runs `tiebeamd postgres` with the volume request on standard
+/// input.
 pub fn prepare_volume_command(
     engine: &Engine,
     mut request: VolumeNodeRequest,

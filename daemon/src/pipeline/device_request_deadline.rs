@@ -1,4 +1,5 @@
-//! Asks the master how much time a device request has left, just before a node sends it.
+//! Enforces the deadline of a request to a device. Just before a node sends such a request, the
+//! node asks the master how much time is left.
 
 use crate::cluster::peer_rpc;
 use crate::engine::Engine;
@@ -8,7 +9,8 @@ use tiebeam_executor::device_request_expiry::remaining_send_time_us;
 use tiebeamd_host::CommandSpec;
 use tiebeamd_probe::action_deadline::{DEADLINE_VAR, time_since_boot};
 
-/// Timeout for the master's response. A hung master has been replaced by then.
+/// Timeout for the master's response. This is long enough for the cluster to elect a new master if
+/// the current one hangs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before the master is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -80,8 +80,9 @@ pub async fn handle_image_request(
     done.map_err(|error| error.to_string())
 }
 
-/// The name of the marker files that track one attempt of a BMC to download a firmware image. The
-/// name includes the cluster's incarnation, because a restored cluster may reuse job ids.
+/// Returns the name of the marker files that track one attempt of a BMC to download a firmware
+/// image. A restored cluster may reuse job ids. The name therefore includes the cluster's
+/// incarnation number, which rises with each restore.
 pub fn transfer_marker_file_name(
     engine: &Engine,
     ImageTransferId { job, nth }: ImageTransferId,

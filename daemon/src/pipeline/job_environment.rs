@@ -46,17 +46,18 @@ use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
-/// The maximum number of config changes that are undone to rebuild an old revision. A full copy of
-/// the configuration is at most `TREE_EVERY` revisions away, or twice that if the newest copy still
-/// waits for its commit timestamp.
+/// The maximum number of config changes that are undone to rebuild an old revision. The history
+/// stores a full copy of the configuration every `TREE_EVERY` revisions. The limit is twice that
+/// distance, because the newest copy reaches the history only after its change is marked committed.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
 
-/// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
-/// and logins need the same few threads.
+/// Allows one scan of the whole history at a time. Such a scan occupies a thread of the blocking
+/// pool for minutes, and logins need the same small pool.
 static FULL_SCAN: Semaphore = Semaphore::const_new(1);
 
-/// Limits concurrent history scans by `what_happened` and `config_log` to half the cores, at most
-/// 4. The minimum is 2, so that one long scan does not block all others.
+/// Limits concurrent history scans by the jobs `what_happened` and `config_log`. The limit is half
+/// the cores, clamped to the range 2 to 4. The minimum of 2 keeps one long scan from blocking all
+/// others.
 static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     Semaphore::new((cores / 2).clamp(2, 4))
@@ -64,9 +65,12 @@ static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
 
 #[derive(Clone, Debug)]
 pub struct JobNonceAndLiveJob {
-    /// The seed for the salts of the hash commitments that replace secrets in the job's record.
+    /// A random value of this job. The job's record shows each secret as a salted hash, and the
+    /// salts are derived from this value.
     pub nonce: String,
-    /// Present for a job that is in State and may run commands.
+    /// The handle of a job that is stored in the replicated state while it runs. `None` for an
+    /// unrecorded read and for a job that completes in a single log entry. Those jobs cannot run
+    /// commands.
     pub live: Option<RunningJobHandle>,
 }
 
@@ -80,7 +84,8 @@ pub struct RunningJobHandle {
     pub given_up: watch::Receiver<bool>,
 }
 
-/// The `World` through which one run of a job function reaches the daemon.
+/// The environment of one run of a job function. It implements the traits through which job code
+/// reaches commands, clocks, secrets, the history and the cluster.
 pub struct JobWorld {
     pub(super) engine: Arc<Engine>,
     pub(super) facts: JobNonceAndLiveJob,
@@ -92,8 +97,8 @@ impl JobWorld {
         JobWorld { engine, facts, is_dry_run: false }
     }
 
-    /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
-    /// that a dry run has no side effects, whatever its job function requests.
+    /// Returns the running job's handle if the job may run commands and child jobs. A dry run
+    /// always gets an error, so that it has no side effects whatever its job function requests.
     pub(super) fn require_side_effects_allowed(&self) -> Result<RunningJobHandle, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
@@ -104,8 +109,9 @@ impl JobWorld {
         self.facts.live.clone().ok_or_else(none)
     }
 
-    /// Awaits `wait`, but returns `None` as soon as the job is being stopped. A cancelled job
-    /// therefore ends without using up the grace period for commands.
+    /// Awaits `wait`, but returns `None` as soon as the job is being stopped. A cancelled job that
+    /// is only waiting therefore ends at once, instead of after the grace period that running
+    /// commands get.
     fn await_unless_stopped<T: Send + 'static>(
         &self,
         wait: impl Future<Output = T> + Send + 'static,
@@ -162,7 +168,8 @@ impl World for JobWorld {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let engine = self.engine.clone();
-        // A plug-in may preview its own act, because the node lets such a run write nowhere.
+        // Two kinds of command are allowed even in a dry run, because they change nothing: a
+        // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
         let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
         let is_diff = request.template.as_ref().is_some_and(|it| it.step == RolloutStep::Diff);
         let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
@@ -343,8 +350,8 @@ impl HistoryAccess for JobWorld {
                 return Err(unknown());
             }
         }
-        // Revision numbers jump when the cluster starts a new incarnation. A revision inside such a
-        // jump never existed.
+        // A restore or recovery makes the revision numbers jump ahead. If the loop stepped past
+        // `revision`, that number was skipped and never existed.
         if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 
@@ -535,8 +542,8 @@ impl JobWorld {
     }
 }
 
-/// Does long blocking work under a permit. The permit moves into the task, which continues even if
-/// the caller stops waiting.
+/// Runs long blocking work while holding a semaphore permit. The blocking task owns the permit,
+/// because the task keeps running even if the caller stops waiting.
 async fn run_blocking_with_permit<T: Send + 'static>(
     permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,

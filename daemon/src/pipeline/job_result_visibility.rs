@@ -1,5 +1,5 @@
-//! Builds a caller's view of a job: the result object with the caller's own secrets. Jobs that the
-//! caller may not see stay hidden.
+//! Decides what a caller may see of a job. Hides the jobs that the caller has no right to see, and
+//! adds one-time secrets, such as join tokens, to the results of the caller's own jobs.
 
 use crate::engine::Engine;
 use crate::engine::record_lookup::HistoryUnreadable;
@@ -61,7 +61,8 @@ pub fn job_result_for_user(
     result
 }
 
-/// Re-derives the one-time secrets of a result, if `user` owns the job.
+/// Adds the job's one-time secrets to the result, if `user` owns the job. The secrets are not
+/// stored anywhere, so they are derived again from the cluster key.
 fn add_one_time_secrets(
     engine: &Engine,
     user: &str,
@@ -93,8 +94,8 @@ fn add_one_time_secrets(
     }
 }
 
-/// The secrets of this job's result that have not expired at cluster time `clock_us`. State's own
-/// clock is not used, because it does not advance while the log is idle.
+/// Returns the job's one-time secrets that have not expired at cluster time `clock_us`. The caller
+/// supplies the time, because `state.clock_us` advances only when a log entry is applied.
 fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
     let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);

@@ -1,10 +1,10 @@
-//! Reads the live output of running commands, from this node's journal or from the node that runs
-//! them.
+//! Reads the output of commands that are still running, for `job_info` and `job_output`. The output
+//! comes from the command journal of the node that runs the command.
 //!
 //! The shim process that supervises a command masks secrets before writing the journal, so live
-//! output is masked like the output in the job record. Only a bounded tail is shown. Once the
-//! command has ended, the record has both the head and the tail of the output. `job_info` is the
-//! caller. Offline nodes are skipped instead of awaited.
+//! output is masked like the output in the job record. `job_info` shows only a bounded tail, and
+//! skips offline nodes instead of waiting for them. Once the command has ended, the record has both
+//! the head and the tail of the output.
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
@@ -98,7 +98,8 @@ pub async fn read_local_tail(
     Some(CommandOutputTail { output_bytes: tail.offset, output: decode_utf8_fragment(&tail.bytes) })
 }
 
-/// A running command's output from an offset on; `None` if its node does not respond.
+/// Reads a chunk of a running command's output, starting at the byte offset `from`. Returns `None`
+/// if the command's node does not respond.
 pub async fn read_chunk(
     engine: &Engine,
     node: u32,

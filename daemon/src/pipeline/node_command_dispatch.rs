@@ -1,8 +1,9 @@
 //! The master's side of running a job's command on a node: waits for the node to be online,
-//! proposes the command's intent entry, and awaits the result.
+//! proposes the log entry that tells the node to run the command (the intent entry), and awaits the
+//! result.
 //!
-//! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
-//! the waiting.
+//! [`tiebeam_executor::node_command_steps`] makes the decisions. This module provides the clock,
+//! the log and the waiting.
 
 use super::job_environment::RunningJobHandle;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
@@ -36,8 +37,8 @@ pub async fn run_node_command(
     let plain = serde_json::to_value(&request)
         .map_err(|error| log_internal_error("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
-    // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
-    // the digest in State.
+    // Use a keyed digest, because the digest is stored in the replicated state and covers `stdin`
+    // and `env`. A plain hash would let a reader guess the secrets in them.
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let command = (sequence, request.key.as_str());
     let begun = Instant::now();
@@ -52,8 +53,8 @@ pub async fn run_node_command(
         match node_command_steps::next_command_action(&state, command, &digest, is_given_up, node) {
             NextCommandStep::Ended(record) => return Ok(*record),
             NextCommandStep::Refused(refusal) => return Err(refusal.into()),
-            // The command's end wakes this task. The loop then rereads State, which may have been
-            // replaced.
+            // Wait until the command ends, the scheduler gives up on it, or its node times out. The
+            // loop then reads the newest replicated state and decides again.
             NextCommandStep::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
@@ -90,7 +91,8 @@ pub async fn run_node_command(
     }
 }
 
-/// Decrypts the result that a command's program wrote. No result is the same as an empty one.
+/// Decrypts the structured result that a command's program wrote. Returns an empty result if the
+/// program wrote none.
 pub async fn decrypt_program_result(
     engine: Arc<Engine>,
     sealed: Option<String>,

@@ -21,10 +21,11 @@ pub enum CommandPrepareError {
     Failed(String),
 }
 
-/// The system user that runs a plug-in on this node.
+/// Returns the system user that runs a plug-in on this node.
 ///
 /// # Errors
-/// The reason why this node does not run the plug-in, with the setting that changes it.
+/// This node does not allow the plug-in to run. The message gives the reason, and names the node
+/// setting if one is the cause.
 pub fn plugin_user(engine: &Engine, plugin: &str) -> Result<String, String> {
     let settings = engine.settings.load();
     engine.host.policy().check_enabled().map_err(|error| error.to_string())?;
@@ -56,7 +57,8 @@ pub fn plugin_user(engine: &Engine, plugin: &str) -> Result<String, String> {
     Ok(user.name)
 }
 
-/// Resolves the folders in `writes`. None may lie in or above one of `protected`.
+/// Resolves the folders that a plug-in may write to canonical paths. Fails if a folder is inside a
+/// `protected` directory or contains one.
 fn resolve_writable_folders(
     writes: &[String],
     protected: [&Path; 2],
@@ -72,7 +74,8 @@ fn resolve_writable_folders(
     writes.iter().map(resolve).collect()
 }
 
-/// Sets the standard input, with the configuration on which the job was scheduled.
+/// Writes the plug-in's JSON input to `spec.stdin`. The input includes the plug-in's config section
+/// as of the revision at which the job was scheduled, with its secrets decrypted.
 fn build_plugin_stdin(
     engine: &Engine,
     job: &str,

@@ -7,8 +7,8 @@ use tiebeam_executor::job_function_driver::ProposalOutcome;
 pub fn to_proposal_outcome(answer: &ProposalResult) -> ProposalOutcome<'_> {
     match answer {
         Ok(answer) => ProposalOutcome::Applied(answer),
-        // An oversized proposal is retried as if the log were busy, until the job's deadline ends
-        // the job.
+        // Treat an oversized proposal like a busy log. The executor then retries the proposal until
+        // the job reaches its deadline.
         Err(ProposeError::TooBusy | ProposeError::TooLong) => ProposalOutcome::TooBusy,
         Err(ProposeError::NotMaster) => ProposalOutcome::NotMaster,
         Err(ProposeError::Unknown) => ProposalOutcome::Unknown,

@@ -1,4 +1,5 @@
-//! Proposes the log entries of a running job: memoized values and commands' intent entries.
+//! Proposes the log entries of a running job: values that its function memoizes, and requests to
+//! run a command on a node.
 
 use super::proposal_outcome::to_proposal_outcome;
 use crate::engine::Engine;

@@ -1,4 +1,5 @@
-//! Looks up the plan that a call names in `plan`, and completes the call from it.
+//! Handles a job call that applies a saved plan, which is the record of an earlier dry run. Looks
+//! up the plan that the call's `plan` option names, and fills in the call from that plan.
 
 use super::job_environment::{JobNonceAndLiveJob, JobWorld};
 use crate::engine::Engine;
@@ -14,8 +15,9 @@ use tiebeam_executor::saved_plan_binding::bind_call_to_plan;
 use tiebeam_jobs::plan_lookup::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// Returns the saved plan that the call applies. A firmware plan becomes the parameter `plan` of
-/// `firmware_update` instead, because that job checks its plans itself.
+/// Returns the saved plan (an earlier dry run) that the call applies, if any. For a firmware plan,
+/// returns `None` and passes the plan's id to `firmware_update` as its `plan` parameter, because
+/// that job validates its plans itself.
 pub(super) fn resolve_saved_plan(
     engine: &Arc<Engine>,
     user: &str,
@@ -43,8 +45,9 @@ pub(super) fn resolve_saved_plan(
     Ok(None)
 }
 
-/// Turns a failed check against State into a conflict if the call applies a plan. The same
-/// parameters passed that check in the dry run.
+/// Converts an invalid-parameter error to a stale-plan conflict if the call applies a saved plan.
+/// The same parameters were valid in the plan's dry run, so the cluster's state must have changed
+/// since.
 pub(super) fn as_stale_plan_error(call: &AdmittedCall, error: RpcError) -> RpcError {
     match &call.controls.plan {
         Some(plan) if error.code == ErrorCode::InvalidParameter => {

@@ -12,11 +12,12 @@ use tiebeam_executor::refused_scheduled_run::refused_run_submission;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// Submits the run, or records why it cannot start. If neither reaches the log, the schedule stays
-/// due, and the next poll tries again.
+/// Submits a due run of a schedule as a job, or records why the job cannot start. If no entry
+/// reaches the raft log, the schedule stays due, and the next poll tries again.
 pub async fn submit_run(engine: &Arc<Engine>, run: DueScheduledRun) {
     let opened = run.sealed_secrets.as_deref().map(|sealed| engine.keys.cluster.open(sealed));
-    // A new master may still have to fetch the cluster key.
+    // A new master may not have the cluster key for the schedule's secrets yet. In that case, leave
+    // the run for a later poll while the run is still within its start window.
     let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
     if matches!(opened, Some(Err(NodeKeyError::UnknownKey(_))))
         && late_s < run.schedule.start_within_s

@@ -24,8 +24,9 @@ use tiebeam_executor::scheduler::{
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
 
-/// After a job's commands are abandoned, the job function has this long to return the results that
-/// are already known.
+/// The extra time that a stopping job's function gets after the scheduler has stopped waiting for
+/// the job's commands. The function uses that time to return the command results that it already
+/// has.
 const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
@@ -54,7 +55,9 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
         match round.wakeup {
             NextSchedulerWakeup::After(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             NextSchedulerWakeup::OnNotify(us) => tokio::select! {
-                // A leader becomes the master once it has applied the first entry of its term.
+                // On the raft leader, also wake when applied entries may have made work due. This
+                // includes the first entry of the leader's term, after which the leader may
+                // schedule jobs as the master.
                 _ = due.changed(), if role.borrow().leads => {}
                 _ = role.changed() => {}
                 () = tokio::time::sleep(Duration::from_micros(us)) => {}

@@ -1,4 +1,5 @@
-//! Gives jobs hashes, encrypted and derived secrets, and certificates, but never a key.
+//! Gives jobs the operations that need secret keys: hashing passwords, encrypting and deriving
+//! secrets, and checking certificates. Job code never sees a key itself.
 
 use super::job_environment::JobWorld;
 use super::node_command_dispatch::log_internal_error;

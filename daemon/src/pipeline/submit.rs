@@ -124,7 +124,8 @@ pub async fn start_child(
     start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
 }
 
-/// Starts a controller's job as root, the one user that cannot be deleted.
+/// Starts a job for one of the daemon's background controllers. The job runs as root, because root
+/// is the only user that cannot be deleted.
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
@@ -208,9 +209,9 @@ pub async fn run_unrecorded_read(
     }
     let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
-        // Refuse the read, because this node is not the master. Its State may contain changes that
-        // a newer master has made but does not serve yet. A client must not read such a change from
-        // this node and then fail to find it on the new master.
+        // Refuse the read, because this node is not the master. This node may already have applied
+        // changes that the new master does not serve yet. A client that read such a change here
+        // would then fail to find it on the new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
@@ -376,7 +377,8 @@ async fn queue_job(
     let inputs = encrypt_params(engine, &call.params)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
     let started = propose_job_submission(engine, call, Body::Submit(Box::new(submission))).await?;
-    // Only a schedule's run can be stale here, and the next poll submits it again.
+    // A queued submission is rejected as stale only if it is a run of a schedule. The next poll of
+    // the schedules submits that run again if it is still due.
     started.ok_or_else(|| RpcError::new(ErrorCode::Internal, "the submission is stale"))
 }
 

@@ -1,5 +1,6 @@
-//! Prepares a step of a rollout on this node: checks it against the node's settings, and collects
-//! the values that the template reads.
+//! Prepares the command for one step of a template rollout, which renders files from the
+//! configuration on this node. Checks the files and service commands against the node's settings,
+//! and collects the values that the template reads.
 
 use super::plugin_command::CommandPrepareError;
 use crate::engine::Engine;
@@ -17,7 +18,8 @@ use tiebeamd_host::managed_files::{
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
 use zeroize::Zeroizing;
 
-/// The folder in the data directory for the files that `force` has overwritten.
+/// The folder in the data directory that keeps the files that a rollout with `force` has
+/// overwritten.
 const REPLACED_FOLDER: &str = "replaced-files";
 
 fn check_target_file_allowed(engine: &Engine, path: &Path) -> Result<(), String> {
@@ -80,8 +82,9 @@ fn build_service_command(
     Ok(Some(TemplateHookCommand { program, argv, account, search }))
 }
 
-/// The parts of the configuration that the template reads, and `node`. With `keeps_sealed`, the
-/// secrets below `app` are encrypted. All other secrets are commitments.
+/// Collects the template's variables: the config values that it reads, and this node's details as
+/// `node`. With `keeps_sealed`, the secrets below the config section `app` are included in
+/// encrypted form. Every other secret is replaced by its hash.
 fn collect_template_values(
     config: &ConfigTree,
     template: &Template,
@@ -160,7 +163,8 @@ pub(super) fn prepare(
     spec.argv = [&program, managed_files::SUBCOMMAND].map(String::from).into();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
     spec.stdin_is_secret = false;
-    // A `reload` may start the service.
+    // Leave child processes running when the command ends, because the template's `reload` command
+    // may start a service.
     spec.leave_running = true;
     #[cfg(feature = "crash-points")]
     for name in tiebeamd_store::crash_point::VARIABLES {

@@ -9,8 +9,9 @@ use tiebeam_executor::job_function_driver;
 /// Timeout for a missing cluster key to arrive.
 const KEY_WAIT: Duration = Duration::from_secs(10);
 
-/// Waits up to `KEY_WAIT` for the cluster key that opens `sealed`. A node that was offline may
-/// first have to fetch the key for a command or a job's parameters.
+/// Waits up to `KEY_WAIT` for the cluster key that decrypts `sealed`. A node that was offline
+/// during a key rotation has to fetch the new key before it can decrypt a command or a job's
+/// parameters.
 pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
     let until = tokio::time::Instant::now() + KEY_WAIT;
     while let Err(NodeKeyError::UnknownKey(_)) = keys.open(sealed)

@@ -1,4 +1,5 @@
-//! The listener on `files.listen`, which follows that setting while the node runs.
+//! The listener that serves the file buckets to BucketFS clients, on the address in the setting
+//! `files.listen`. It moves to the new address when a settings reload changes that setting.
 
 use crate::cluster::lock;
 use crate::engine::Engine;
@@ -17,8 +18,10 @@ fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
 }
 
 impl BucketFsListener {
+    /// Opens, moves or closes the listener so that it matches the setting `files.listen`.
+    ///
     /// # Errors
-    /// The new address cannot be bound. The old listener stays then.
+    /// The new address cannot be bound. The node then keeps listening on the old address.
     pub async fn rebind_if_address_changed(
         &self,
         engine: &Engine,
@@ -33,7 +36,8 @@ impl BucketFsListener {
             Ok(listener) => Ok((address, front.serve_bucketfs(listener, engine.tls.clone()))),
             Err(error) => Err(DaemonRunError::Listen(address, error)),
         };
-        // Two addresses with one port may overlap, so the old one is given up first.
+        // If the port stays the same, close the old listener before binding the new one. The two
+        // addresses may conflict, for example if one is a wildcard.
         let overlapping = current.filter(|old| wanted.is_some_and(|new| new.port() == old.port()));
         let old = lock(&self.0).take_if(|_| overlapping.is_some());
         if let Some((_, listener)) = old {

@@ -181,7 +181,8 @@ fn is_empty_dir(folder: &Path) -> bool {
 fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
     let mut disk = FilesystemRaftDisk::new(data);
     let findings = raft_log::verify(&mut disk, LOG_FOLDER).map_err(DataDirCheckError::Log)?;
-    // `init` makes the first segment, and compaction never drops the last one.
+    // An empty log directory means that the log was lost. `tiebeamd init` creates the first
+    // segment, and compaction never deletes the last one.
     let mut sound = !is_empty_dir(&data.join(LOG_FOLDER));
     if !sound {
         println!("log: WRONG: it is gone; what this node acknowledged cannot be known");
@@ -201,9 +202,9 @@ fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
     Ok(sound)
 }
 
-/// Verifies the history against the snapshot's hash chain position, which gives the range of
-/// records that must exist and the hash before that range. A snapshot is written only after the
-/// history is durable up to that position.
+/// Verifies the history's hash chain against the newest snapshot. The snapshot records which
+/// history records must exist, and the hash that precedes the first of them. Those records cannot
+/// merely be unwritten, because a snapshot is saved only after they are durable.
 ///
 /// A gap is not damage in a cluster of several nodes. The other nodes have the missing records, and
 /// the hashes on both sides of the gap authenticate them.
@@ -214,7 +215,8 @@ fn check_history(
 ) -> Result<(bool, Option<HistoryVerifyReport>), DataDirCheckError> {
     let folder = data.join("history");
     if !folder.exists() && chain.is_some_and(|chain| chain.index == 0) {
-        // `init` makes no history; the first start does.
+        // A node that has never run has no history directory. The daemon creates it at its first
+        // start.
         println!("history: no records yet");
         return Ok((true, None));
     }
@@ -265,8 +267,9 @@ fn check_history(
     Ok((sound, Some(report)))
 }
 
-/// Checks that neither the log nor the history has lost its tail. A missing segment leaves no
-/// corrupt byte to detect, so the log and the history are compared with each other.
+/// Checks that neither the raft log nor the history has lost its newest entries. Checksums cannot
+/// detect that a whole final segment file is missing, so the log and the history are compared with
+/// each other.
 fn check_for_lost_tail(
     data: &Path,
     identity: &Identity,

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-/// The first node's id; the others follow.
+/// The first node's id. The other nodes get consecutive ids.
 const FIRST_ID: u32 = 11;
 /// The default number of nodes in a new cluster.
 const DEFAULT_NODES: u32 = 3;
@@ -53,7 +53,8 @@ pub struct DevClusterOptions {
     pub demo: bool,
     /// The name of a database to create on all nodes.
     pub database: Option<String>,
-    /// Whether to print nothing but what `exec` prints.
+    /// Whether to suppress the startup messages, so that only the output of the `exec` command is
+    /// printed.
     pub quiet: bool,
 }
 
@@ -145,7 +146,8 @@ impl Drop for DevCluster {
     fn drop(&mut self) {
         // Stop all nodes together. Stopped one at a time, they would wait for each other.
         node_process::stop_nodes(&mut self.nodes);
-        // Instances outlive their daemons, so they are stopped separately.
+        // PostgreSQL instances keep running after their node's daemon exits, so stop them
+        // separately.
         let folder = &self.folder.path;
         let stop = |node: &NodeProcess| {
             let id = node.id;
@@ -194,7 +196,8 @@ pub fn run_dev_cluster(options: &DevClusterOptions) -> Result<ExitCode, DevClust
     if let Some(name) = &options.database {
         cluster.add_database(name)?;
     } else if has_postgres {
-        // The demo is useful without its database, for example on a nearly full disk.
+        // Continue if the demo's database cannot be created, for example on a nearly full disk. The
+        // rest of the demo works without it.
         match cluster.add_database(DEMO_DATABASE) {
             Err(DevClusterError::Call(error)) => println!("demo: there is no database: {error}"),
             result => result?,
@@ -293,8 +296,9 @@ impl DevCluster {
                 self.wait_until_ready()?;
             }
         }
-        // Wait for promotion to voter only if nodes were added. Otherwise make no call, because an
-        // existing cluster's password or TLS settings may have changed.
+        // If nodes were added, wait until they are promoted to voters. Otherwise avoid any API
+        // call, because the user may have changed the existing cluster's admin password or
+        // certificates, and the call would fail.
         if self.nodes.len() > started {
             let request = json!({"nids": "all", "timeout": READY_S});
             self.run_job("node_wait_ready", request)?;
@@ -302,8 +306,8 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Waits until every started node is ready. Start the existing nodes first, because none is
-    /// ready without a quorum.
+    /// Waits until every started node is ready. The caller must start all existing nodes before it
+    /// calls this, because no node becomes ready without a quorum.
     fn wait_until_ready(&mut self) -> Result<(), DevClusterError> {
         self.nodes.iter_mut().try_for_each(|node| node.wait_until_ready(&mut self.signals))
     }
@@ -515,7 +519,8 @@ impl DevCluster {
     }
 }
 
-/// The variable with the folder in which templates may write.
+/// The environment variable that names the folder in which file templates may write their rendered
+/// files.
 const ETC_VARIABLE: &str = "TIEBEAM_ETC";
 
 /// Interval for polling the state of a child process.

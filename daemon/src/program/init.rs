@@ -127,7 +127,8 @@ pub async fn init_cluster(options: &ClusterInitOptions) -> Result<ClusterInitRes
         .map_err(InitError::Write)?;
     // Low disk space is not an error here. The node reports it when it runs.
     DiskSpaceMonitor::new(&options.data).measure_and_adjust_reserve(&settings.disk);
-    // Write the identity last, because it marks the directory as a complete node.
+    // Write the node's identity file last, because its presence marks the data directory as fully
+    // initialized.
     identity.write_once(&options.data).map_err(InitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     Ok(ClusterInitResult { password: generated, ca_file })
@@ -149,8 +150,8 @@ pub(crate) fn validate_options(options: &ClusterInitOptions) -> Result<(), InitE
     if options.listen.ip().is_unspecified() && options.advertise.is_none() {
         return name("--advertise HOST:PORT is needed when --listen is every address");
     }
-    // Validate the address now, because it goes into State and the certificate before the settings
-    // are checked.
+    // Validate the advertised address here. It is written to the replicated state and the node's
+    // certificate long before the daemon validates its settings file.
     if options.advertise.as_deref().is_some_and(|text| settings::split_host_port(text).is_none()) {
         return name("--advertise must be HOST:PORT");
     }
@@ -173,7 +174,8 @@ pub(crate) fn require_empty_dir(data: &Path) -> Result<(), InitError> {
     }
 }
 
-/// Reads or generates the password of `admin`. The second value is a copy of a generated password.
+/// Reads the password of `admin` from its file, or generates one. A generated password is also
+/// returned as the second value, so that it can be shown to the operator.
 fn read_or_generate_password(
     options: &ClusterInitOptions,
 ) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {

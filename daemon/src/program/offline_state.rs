@@ -150,8 +150,9 @@ impl OfflineRaftStorage {
         let newest = loaded.snapshot.ok_or(OfflineStateLoadError::NoSnapshot { floor })?;
         let position = newest.meta.position;
         if position.index >= floor && !log_contains_position(&log, position) {
-            // The log does not contain the snapshot's position, so the snapshot came from a leader.
-            // Treat the log as empty from that position, as the daemon does at its next startup.
+            // The log does not contain the snapshot's last entry, so the snapshot was received from
+            // a leader and supersedes the log. Treat the log as empty after the snapshot, as the
+            // daemon does at its next startup.
             log.hard_state.commit = position.index;
             log = RecoveredRaftLog { floor: position, entries: Vec::new(), ..log };
         }
@@ -317,7 +318,8 @@ impl ReplayedState {
             }
         };
         let state = &mut self.state;
-        // Apply panics on a violated invariant. Report that as an error that names the entry.
+        // The state machine panics if an entry violates an invariant. Catch the panic, and report
+        // an error that names the entry.
         let effects = catch_unwind(AssertUnwindSafe(|| match role {
             Some(role) => state.apply_conf_change(index, term, role, proposal.as_ref()).1,
             None => state.apply(index, term, proposal.as_ref()).1,

@@ -104,7 +104,8 @@ pub enum RestoreError {
     /// The files in the backup archive were taken at different raft log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
     Inconsistent(&'static str),
-    /// This node id has joined so often that its 16-bit incarnation counter is exhausted.
+    /// This node id cannot be used again. Each join under an id increments a 16-bit counter, and
+    /// this id's counter is exhausted.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
     /// The restored node cannot be written to the configuration.
@@ -241,9 +242,9 @@ fn decrypt_backup_keys(
     key_encryption::decrypt_keys(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
 }
 
-/// Checks the state against the manifest, and returns the records that follow the history segments,
-/// linked into the hash chain. The chain must end at the head recorded in the state. Otherwise the
-/// files in the backup are from different log indexes.
+/// Checks the backup's state against its manifest, and returns the history records that are newer
+/// than the backed-up segment files. Hashing those records must lead to the chain head that the
+/// state records. A mismatch means that the backup's parts were taken at different log indexes.
 fn verify_tail_records(
     backup: &VerifiedBackup,
     state: &State,

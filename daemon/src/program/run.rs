@@ -42,7 +42,8 @@ use tokio::sync::watch;
 
 /// The file name of the unix socket in the data directory.
 pub const SOCKET: &str = "tiebeam.sock";
-/// Timeout at startup for the first election, and then for each further entry to be applied.
+/// The startup timeout of a node that is the only voter. It limits the wait for the node's
+/// election, and then each wait for the next log entry to be applied.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Grace period for blocking tasks that still run at the end of shutdown.
 const BLOCKING_GRACE: Duration = Duration::from_secs(2);
@@ -200,7 +201,8 @@ fn record_startup_event(engine: &Arc<Engine>) {
     let (last, last_alive) = last_run::record_start(&engine.data);
     let last_alive =
         last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
-    // Versions before feature level 3 did not write `last-run`.
+    // Versions before feature level 3 did not write the file `last-run`, which records how the
+    // previous run ended. Below that level, a missing file means an upgrade.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::feature_level::RECORDED;
     let how = match last {
         last_run::PreviousDaemonExit::None if is_upgrade => {
@@ -296,11 +298,12 @@ async fn wait_until_or_apply_stalls(
     true
 }
 
-/// Fails if the history is ahead of the log. An entry is applied only once it is durable in the
-/// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
+/// Fails if the history has records that the raft log does not produce. Records are written only
+/// for entries that are durable in the local log, so the log must have lost its newest entries.
+/// Checksums cannot detect such a loss.
 async fn ensure_raft_log_is_complete(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
-    // Read the history's newest index before the linearizable read, so that the State is at least
-    // as new as that index unless log entries were lost.
+    // Read the history's newest index first and the state second. In this order the state can lag
+    // behind the history only if log entries were lost.
     let history = engine.history.newest_index();
     let Ok(state) = engine.linearizable_state().await else { return Err(DaemonRunError::NoLeader) };
     let chain = state.chain.index;
@@ -321,7 +324,8 @@ async fn serve_in_damaged_mode(
     let found = report::chain(error);
     tracing::error!(found, "this node found damage: it serves nothing but its health");
     let keys = NodeKeys::load(data).map_err(DaemonRunError::Keys)?;
-    // State cannot be trusted, so serve the node's own certificate.
+    // Use an empty state, so that the node serves its own certificate. A certificate configured in
+    // the corrupt state cannot be trusted.
     let own = tiebeam_core::State::default();
     let tls = served_certificate::build_tls_config(data, &keys, &own)
         .map_err(DaemonRunError::Certificates)?;
@@ -441,8 +445,8 @@ async fn stop_node(node: RunningNodeComponents) {
     let RunningNodeComponents { engine, replica, history, job_files, peers_end, .. } = node;
     observation_sender::flush_at_shutdown(&engine).await;
     if !engine.cluster.other_members().is_empty() {
-        // Give the responses to forwarded calls time to be sent. These responses were produced when
-        // the API server began to drain.
+        // Draining the API server also ended the calls that other nodes had forwarded here. Give
+        // those responses time to be sent before the peer connections close.
         tokio::time::sleep(RESPONSE_GRACE).await;
     }
     peers_end.cancel();

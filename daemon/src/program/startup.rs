@@ -237,9 +237,9 @@ impl NodeStorage {
         let recovered = RecoveredReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;
-        // Only a node with other voters may treat records missing before the snapshot's chain head
-        // as a gap. A sole voter never installs a snapshot from a peer, so its history must contain
-        // the records up to that head.
+        // The history may lack records that the snapshot covers. With other voters that is a
+        // repairable gap, because the snapshot may have come from the leader. A sole voter takes
+        // all its snapshots itself, so its history must be complete.
         let start = match alone {
             true => HistoryOptions::in_data_dir(data, None),
             false => {
@@ -263,8 +263,9 @@ fn open_command_runner(
     Ok((host, found))
 }
 
-/// Stops commands that are still running although their jobs have ended. Nothing else tracks these
-/// commands, and another job may have acquired their locks.
+/// Stops the commands from before a restart that are still running although their jobs have ended.
+/// Nothing else tracks these commands, and another job may by now hold the locks that protected
+/// them.
 async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredCommand>) {
     while !engine.cluster.is_caught_up() {
         tokio::select! {

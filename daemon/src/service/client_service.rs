@@ -1,5 +1,5 @@
-//! Implements the API server's `Service` trait for clients: authentication, routing and RPC
-//! methods.
+//! Implements the API server's `DaemonApiService` trait for clients: authentication, routing and
+//! RPC methods.
 
 use crate::auth;
 use crate::cluster::master_succession;
@@ -158,8 +158,8 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn job_name_exists(&self, name: &str) -> bool {
-        // Treat a reserved name as a job name, so that the call proceeds and then fails with the
-        // specific error for reserved names.
+        // Also accept the names that are reserved for jobs that this version does not provide. A
+        // call to such a name then gets the specific error for reserved names.
         tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
             || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
     }

@@ -114,8 +114,8 @@ async fn handle_image_download(
     Ok(response)
 }
 
-/// Streams a range of the image. A transfer that has begun outlives its job, so that a cancel does
-/// not interrupt a BMC's download.
+/// Streams a byte range of the image. The stream continues even if the update job ends meanwhile,
+/// so that cancelling the job does not interrupt a BMC's download.
 async fn stream_image(
     engine: Arc<Engine>,
     attempt: String,

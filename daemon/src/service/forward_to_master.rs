@@ -56,9 +56,10 @@ pub struct ForwardedCall {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCaller {
     pub user: String,
-    /// `basic`, `bearer`, `certificate` or `unix`.
+    /// The authentication method: `basic`, `bearer`, `api_token`, `certificate` or `unix`.
     pub via: String,
-    /// The token's id, the certificate's subject, or the uid.
+    /// The credential that was used, depending on `via`: a bearer token's id, an API token's id and
+    /// name, the certificate's subject, or the uid.
     pub detail: String,
     /// Expiry of the credential, in cluster time.
     #[serde(default)]
@@ -86,7 +87,7 @@ impl ForwardedCaller {
         }
     }
 
-    /// Converts back to a `Caller`. Returns `None` if `via` or `detail` is invalid.
+    /// Converts back to an `AuthenticatedCaller`. Returns `None` if `via` or `detail` is invalid.
     pub fn into_caller(self) -> Option<AuthenticatedCaller> {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
@@ -227,7 +228,8 @@ async fn forward_once(
 ) -> CallForwardingOutcome {
     let cluster = &engine.cluster;
     if engine.is_master() {
-        // This node became the master meanwhile, so the service runs the call here.
+        // This node has become the master meanwhile. Return `no_master`, which makes
+        // `run_or_forward` retry the call locally.
         let text = "the master moved to this node";
         return CallForwardingOutcome::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
     }

@@ -1,5 +1,5 @@
-//! Serves `what_happened` from this node's own disk while there is no master. Operators need that
-//! job most during such an outage.
+//! Runs the job `what_happened`, which reports recent events from the history, on this node's own
+//! data while there is no master. Operators need that report most during such an outage.
 
 use super::rpc_methods::arguments::RpcArguments;
 use crate::engine::Engine;

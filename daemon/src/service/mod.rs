@@ -1,9 +1,9 @@
 //! Request handlers for clients, peers and joining nodes.
 //!
-//! `client_service` implements the API server's `Service` trait, and `rpc_methods` is the table of
-//! RPC methods. `peer_handler` serves the other nodes, `forward_to_master` passes a call to the
-//! master, `joining` admits a new node, and `masterless_what_happened` runs the `what_happened` job
-//! while there is no master.
+//! `client_service` implements the API server's `DaemonApiService` trait, and `rpc_methods` is the
+//! table of RPC methods. `peer_handler` serves the other nodes, `forward_to_master` passes a call
+//! to the master, `joining` admits a new node, and `masterless_what_happened` runs the
+//! `what_happened` job while there is no master.
 
 mod buckets;
 pub mod client_service;

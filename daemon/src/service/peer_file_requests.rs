@@ -48,7 +48,8 @@ async fn serve_chunk(
     }
 }
 
-/// Fetches a file that is being uploaded to the asking member.
+/// Fetches and stores a copy of a file that a client has just uploaded to the requesting member.
+/// That member needs copies on a majority of the voters before it lists the file.
 async fn fetch_uploaded_file(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(content) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");

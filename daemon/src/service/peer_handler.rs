@@ -59,7 +59,8 @@ impl PeerHandler {
 
     /// Attaches the engine, so that requests are served.
     pub fn attach_engine(&self, engine: &Arc<Engine>) {
-        // This function is called only once, at the start.
+        // Ignore the result. `set` fails only on a second call, and startup attaches the engine
+        // once.
         let _ = self.engine.set(Arc::downgrade(engine));
     }
 }
@@ -76,7 +77,8 @@ impl PeerMessageHandler for PeerHandler {
                 None => tracing::warn!(from, "a node's report cannot be read"),
             },
             FRAME_HISTORIES => match DurableHistoryRangesReport::decode(&frame) {
-                // Ignore a former leader, whose information may be stale.
+                // Accept the members' history ranges only from the current leader. A former
+                // leader's report may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
                 Some(DurableHistoryRangesReport(held)) => {
                     drop(self.raft.send(RaftThreadMessage::DurableRanges(held)))
@@ -166,7 +168,8 @@ async fn route_peer_request(
             );
             plain_response(StatusCode::OK, serde_json::to_vec(&life).unwrap_or_default())
         }
-        // Released versions send image requests to this path, so its name stays.
+        // `/errand` is the path for firmware image requests. It cannot be renamed, because peers
+        // that run a released version use it.
         (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
         (&Method::GET, ["database-statuses", known]) => {
             let statuses =
@@ -403,9 +406,10 @@ async fn replicate_command_output(
     }
 }
 
-/// Whether the jobs that reference a stored command output exist. The output of a nonexistent job
-/// would never be deleted. The requesting node may have applied more entries than this node, so
-/// catch up to the commit index before refusing.
+/// Whether the jobs that reference a command output exist. An output is deleted together with its
+/// jobs, so the output of a nonexistent job would stay forever. The requesting node may have
+/// applied more entries than this node, so this node catches up to the commit index before it
+/// returns false.
 async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     if replicate::are_referencing_jobs_known(&engine.applied.state(), refs) {
         return true;
@@ -485,8 +489,8 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
 }
 
 /// Serves a cluster key to a member that lacks the key. A removed node cannot obtain a key that was
-/// rotated after its removal. Once this node has applied the removal, the connection is closed, and
-/// until then this node does not have the new key.
+/// created after its removal. This node gets such a key only after it has applied the removal, and
+/// by then it refuses the removed node.
 fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
         return error_response(StatusCode::FORBIDDEN, "only nodes of the cluster are given keys");

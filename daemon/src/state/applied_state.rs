@@ -24,7 +24,8 @@ pub struct AppliedStatePublisher {
     cluster: watch::Sender<u64>,
     /// Counts the changes of the buckets and their files.
     files: watch::Sender<u64>,
-    /// Counts changes that may affect running jobs, or indeterminate jobs that still hold locks.
+    /// A counter that wakes the tasks of running jobs. It also covers jobs that ended with an
+    /// unknown outcome and still hold locks.
     running: watch::Sender<u64>,
     /// Whether any job was running, or held locks for an indeterminate outcome, at the last
     /// `notify_work_due`.
@@ -226,8 +227,8 @@ impl AppliedStatePublisher {
     /// committed.
     pub async fn wait_until_archived(&self, sequence: u64) {
         while let Some(receiver) = self.register_job_waiter(sequence) {
-            // The sender is never dropped unused. Even if it were, the loop would just check the
-            // job again.
+            // Ignore the channel error. If the sender were dropped without signalling, the loop
+            // would just check the job again.
             let _ = receiver.await;
         }
     }

@@ -80,8 +80,8 @@ impl RaftEntryApplier {
                 }
             };
             if conf.is_empty() && term == self.state.term {
-                // Do not wake the raft thread, which reads this applied index on its next
-                // iteration.
+                // Publish the applied index without sending a message. The raft thread reads the
+                // index on its next iteration, which saves a wakeup.
                 applied.store(self.state.applied, Ordering::Release);
                 continue;
             }
@@ -211,8 +211,9 @@ impl RaftEntryApplier {
         }
     }
 
-    /// Returns the new-master event for the empty entry that begins a term. The entry does not name
-    /// its leader, so there is no event when an old term is replayed.
+    /// Returns a new-master event if `entry` is the empty entry that begins a term. The entry does
+    /// not name its leader, so the leader is taken from the current raft role. An entry of an
+    /// earlier term therefore produces no event.
     fn new_master_event(&self, entry: &RaftLogEntry) -> Option<Event> {
         let role = *self.role.borrow();
         let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
@@ -237,8 +238,8 @@ impl RaftEntryApplier {
     fn handle_effect(&mut self, effect: RaftApplyEffect, batch_out: &mut AppliedBatchEffects) {
         match effect {
             RaftApplyEffect::Archive(archived, record) => {
-                // Tell the history where the second hash chain (over record digests) starts, before
-                // that chain's first record becomes visible.
+                // The history has a second hash chain, over the records' digests. Tell the history
+                // writer where that chain starts, before the chain's first record becomes visible.
                 let proof = self.state.chain.proof;
                 self.history.set_digest_chain_start(proof.first, proof.begin);
                 let taken = match record {

@@ -61,9 +61,9 @@ impl RaftEntryCacheBudget {
         self.batches.push_back((last.index, bytes));
     }
 
-    /// Returns the index up to which log entries can be evicted from memory once a snapshot covers
-    /// `index`. The result is never above `floor`, because later entries are evicted only by the
-    /// limits on their count and size, regardless of snapshots.
+    /// Limits `index`, up to which the on-disk log is being compacted, to the entries that the
+    /// cache has already released. Compaction must not evict newer entries from memory, because
+    /// lagging members may still need them.
     pub fn clamp_to_eviction_floor(&self, index: u64) -> u64 {
         index.min(self.floor)
     }

@@ -23,7 +23,8 @@ pub struct NodeMetrics {
     pub jobs: Family<JobOutcomeMetricLabel, Counter>,
     /// Unrecorded (volatile) reads: read jobs that left no history record.
     pub volatile_reads: Counter,
-    /// Job plans that were recomputed because the configuration that they had read changed.
+    /// Counts how often a job function was run again because the configuration that it had read
+    /// changed before its result was applied.
     pub replans: Counter,
     /// Manual edits of the generated file `config/cluster.yaml`.
     pub hand_edits: Counter,
@@ -32,7 +33,7 @@ pub struct NodeMetrics {
     /// Batches written to the raft log.
     pub log_groups: AtomicU64,
     pub log_held_back: LogCompactionBacklog,
-    /// The start of the current stall of the log's disk, if any.
+    /// Measures how long writes to the raft log have been stalled, if they are.
     pub log_stalls: ConditionDurationMetric,
     /// Whether disk space is low. No spare log segment is prepared while it is.
     pub low_disk_space: AtomicBool,

@@ -92,12 +92,13 @@ type FatalHook = Box<dyn Fn(&str) -> Duration + Send + Sync>;
 /// Sets a hook that is called with the reason before the process exits on a fatal error. The hook
 /// returns the time to wait for its messages to be sent.
 pub fn set_fatal_hook(hook: impl Fn(&str) -> Duration + Send + Sync + 'static) {
-    // This function is called only once, at the start.
+    // Ignore the result. `set` fails only on a second call, and startup installs the hook once.
     let _ = FATAL_HOOK.set(Box::new(hook));
 }
 
-/// Broadcasts why this node is about to stop. Only the first cause counts. The cause is sent before
-/// a failing master transfers leadership, so that the successor can record the cause.
+/// Tells the other members why this node is about to stop. Only the first call sends its cause, and
+/// later calls return that cause. A failing master calls this before it transfers leadership, so
+/// that its successor can record the cause.
 fn broadcast_fatal_cause(why: String) -> &'static (String, Duration) {
     static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
     CAUSE.get_or_init(|| {

@@ -1,5 +1,5 @@
-//! The interface to the raft log: proposes a body and awaits the result of applying it, or requests
-//! a read index.
+//! The daemon's interface to the raft log: proposes an entry and awaits the result of applying it,
+//! or requests a read index.
 //!
 //! A proposal took effect if and only if the entry applied at the proposal's index has the
 //! proposal's term. This module adds the wall clock and the elapsed time to the proposal's header,
@@ -140,7 +140,7 @@ pub trait RaftRequestSink: Send + Sync {
     fn enqueue(&self, request: LocalRaftRequest) -> bool;
 }
 
-/// The handle for proposals and read indexes. It is cheap to clone.
+/// The handle through which the daemon proposes log entries and requests read indexes.
 pub struct Proposer {
     inbox: Box<dyn RaftRequestSink>,
     node: u32,
@@ -205,9 +205,9 @@ impl Proposer {
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
-                // A rejected proposal did not advance the cluster clock, so carry its elapsed time
-                // over to the next proposal. This is not done for `NotMaster`, because the other
-                // master's entries advance the clock then.
+                // Each proposal advances the cluster clock by the elapsed time in its header. A
+                // rejected proposal did not, so hand its time to the next proposal. `NotMaster` is
+                // excluded, because the new master's entries then account for that time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.refund_elapsed_us(elapsed_us);
                 }

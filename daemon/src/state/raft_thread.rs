@@ -204,8 +204,8 @@ pub struct RaftThread {
     /// The State from the downloaded snapshot, held while the raft node processes the snapshot
     /// message.
     fetched: Option<Box<State>>,
-    /// The time and index of the last snapshot offered to each member. The index is 0 if a new
-    /// snapshot offer is pending.
+    /// The time and index of the last snapshot offered to each member, by raft id. An index of 0
+    /// means that the member needs a snapshot that has not been offered yet.
     offered: BTreeMap<u64, (Instant, u64)>,
 }
 
@@ -431,7 +431,8 @@ impl RaftThread {
         }
     }
 
-    /// Drops the log prefix that neither a snapshot nor a member's history needs.
+    /// Compacts the raft log. Entries are dropped only once a snapshot covers them and a majority
+    /// has their history records on disk.
     fn compact_log(&mut self) {
         let voters = self.node.status().membership.voters;
         if let Some(SnapshotCompactionPoint { index, .. }) =
@@ -582,8 +583,9 @@ impl RaftThread {
         for message in messages {
             let to = message.recipient_id();
             let sent = self.outbox.send(to, message.encode());
-            // Raft resends lost messages, except snapshot offers. For a snapshot offer, raft waits
-            // for a delivery report.
+            // Raft resends lost messages, but does not repeat a snapshot offer until it is told
+            // that the offer failed. So track a sent offer for a timeout, and report a dropped
+            // offer at once.
             if let Some(index) = message.offered_snapshot_index() {
                 match sent {
                     true => drop(self.offered.insert(to, (Instant::now(), index))),

@@ -1,9 +1,9 @@
 //! Takes snapshots of State, so that the log before them can be dropped.
 //!
-//! A snapshot is taken every 100,000 entries or 64 MiB of log. Snapshots are taken earlier while
-//! they are cheap, which shortens the replay at startup. A snapshot is also taken when the
-//! history's retention floor rises, because the records below the floor can be deleted only
-//! afterwards.
+//! A snapshot is taken every 100,000 entries or 64 MiB of log. If snapshots take little time, they
+//! are taken more often, which shortens the replay at startup. A snapshot is also taken when the
+//! history's retention floor (its oldest record to keep) rises, because older records can be
+//! deleted only after a snapshot has stored the new floor.
 //!
 //! A separate thread writes the snapshot from a shallow copy of State, once the history is durable
 //! up to the newest record in that State.
@@ -79,9 +79,11 @@ pub struct Snapshotter {
 }
 
 impl Snapshotter {
-    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` is the history
-    /// position in the newest snapshot. History records below its retention floor are deleted here,
-    /// in case a crash interrupted their deletion. `last` is the last log index.
+    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` gives the
+    /// range of history records that the newest snapshot retains, and `last` is the last log index.
+    ///
+    /// Also deletes the history records before that range, in case a crash interrupted their
+    /// deletion.
     pub fn new(
         data: PathBuf,
         history: HistoryWriterHandle,

@@ -11,13 +11,15 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The directory for unfinished copies. It also marks the folder as Tiebeam's.
+/// The subdirectory for copies that are still being written. Its presence also shows that Tiebeam
+/// created the parent directory and may delete files in it.
 const INCOMING: &str = ".incoming";
 const PUBLIC_MODE: u32 = 0o755;
 const PRIVATE_MODE: u32 = 0o750;
 const FILE_MODE: u32 = 0o644;
 
-/// Every method blocks. Paths are `BUCKET/PATH`, and must have been validated.
+/// The directory with the local copies of all buckets' files. Every method does blocking I/O. Path
+/// arguments have the form `BUCKET/PATH`, and the caller must have validated them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketCopyDirectory(PathBuf);
 
@@ -34,7 +36,7 @@ fn is_real_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }
 
-/// Makes `path` a directory with this mode, in place of anything else.
+/// Ensures that `path` is a directory with this mode. A file or symlink at `path` is deleted first.
 fn force_directory_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() && found.permissions().mode() & 0o777 == mode => return Ok(()),
@@ -53,7 +55,7 @@ impl BucketCopyDirectory {
         self.0.join(path)
     }
 
-    /// Whether the folder is Tiebeam's, and has this bucket's directory.
+    /// Whether this bucket's directory exists, inside a folder that Tiebeam created.
     pub fn has_bucket(&self, name: &str) -> bool {
         is_real_directory(&self.0.join(INCOMING)) && is_real_directory(&self.0.join(name))
     }
@@ -79,7 +81,8 @@ impl BucketCopyDirectory {
         force_directory_with_mode(&self.0.join(INCOMING), 0o700)
     }
 
-    /// Gives each bucket its directory, and removes all other directories.
+    /// Creates a directory for each listed bucket, with public or private permissions, and removes
+    /// the directories of all other buckets.
     pub fn reconcile_bucket_directories(
         &self,
         is_public_by_name: &[(impl AsRef<str>, bool)],
@@ -102,13 +105,14 @@ impl BucketCopyDirectory {
         Ok(())
     }
 
-    /// Removes the unfinished copies of the last run.
+    /// Removes the partial copies that the previous daemon process left behind.
     pub fn remove_incoming_files(&self) -> io::Result<()> {
         read_dir_ignoring_errors(&self.0.join(INCOMING))
             .try_for_each(|entry| remove_entry(&entry.path()))
     }
 
-    /// Writes a durable copy of `source` that has no place yet.
+    /// Copies `source` to a temporary file and syncs that file. The caller then renames the file to
+    /// its final path.
     pub fn stage_copy(&self, mut source: File) -> io::Result<TempFileGuard> {
         let (path, mut copy) = TempFileGuard::create_in(&self.0.join(INCOMING))?;
         io::copy(&mut source, &mut copy)?;
@@ -116,12 +120,14 @@ impl BucketCopyDirectory {
         copy.sync_all().map(|()| path)
     }
 
-    /// The directories between the bucket's own and the copy, outermost first.
+    /// The parent directories of the file at `path`, outermost first, without the bucket's top
+    /// directory.
     fn parent_directories(&self, path: &str) -> Vec<PathBuf> {
         path.match_indices('/').skip(1).map(|(at, _)| self.0.join(&path[..at])).collect()
     }
 
-    /// Moves a staged copy to its place. What is in its way belongs to deleted files.
+    /// Renames a staged copy to its final path. A file or directory that blocks the path is
+    /// removed, because it can only be left over from files that were deleted from the bucket.
     pub fn rename_staged_copy(&self, staged: &TempFileGuard, path: &str) -> io::Result<()> {
         crash_point("file.copy.before");
         let parents = self.parent_directories(path);
@@ -137,12 +143,15 @@ impl BucketCopyDirectory {
     pub fn remove_copy(&self, path: &str) -> io::Result<()> {
         let parents = self.parent_directories(path);
         let target = self.copy_path(path);
-        // A directory in its place has the copies of newer files, and a link leads elsewhere.
+        // Delete nothing if `target` is now a directory, because that directory holds copies of
+        // newer files. Also delete nothing if a parent is not a real directory, because a symlink
+        // could lead outside the bucket.
         if !parents.iter().all(|parent| is_real_directory(parent)) || is_real_directory(&target) {
             return Ok(());
         }
         remove_entry(&target)?;
-        // The first directory that is not empty ends the loop.
+        // Remove the empty parents, innermost first. `remove_dir` fails at the first one that is
+        // not empty, which ends the loop.
         let _ = parents.iter().rev().try_for_each(fs::remove_dir);
         Ok(())
     }

@@ -29,7 +29,8 @@ pub fn crash_point(name: &str) {
     let Some(at) = std::env::var_os(CRASH_AT) else { return };
     let at = at.to_string_lossy();
     let (point, pass) = at.split_once('@').unwrap_or((&at, "1"));
-    // One counter suffices, because only the named point is counted.
+    // A single hit counter suffices, because only hits of the crash point that the environment
+    // names are counted.
     if point != name || pass.parse() != Ok(PASSES.fetch_add(1, Ordering::Relaxed) + 1) {
         return;
     }

@@ -1,7 +1,7 @@
 //! A temporary file that is hashed while its bytes arrive from a client or another node.
 //!
-//! The hash is that of `ring`, because it is about twice as fast as that of `sha2` on processors
-//! without SHA instructions.
+//! The SHA-256 implementation comes from the `ring` crate, which is about twice as fast as the
+//! `sha2` crate on processors without SHA instructions.
 
 use ring::digest::{Context, SHA256};
 use std::fs::{self, File, OpenOptions};
@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tiebeam_proto::canonical::hex;
 
-/// Removes the file at this path when it is dropped. The file is gone already if it was renamed.
+/// A guard that deletes a temporary file when the guard is dropped. To keep the file, rename it
+/// first.
 #[derive(Debug)]
 pub struct TempFileGuard(PathBuf);
 
@@ -35,7 +36,7 @@ impl TempFileGuard {
 
 impl Drop for TempFileGuard {
     fn drop(&mut self) {
-        // The next start removes a leftover.
+        // Ignore a failure. Either the file was renamed, or the next daemon start removes it.
         let _ = fs::remove_file(&self.0);
     }
 }

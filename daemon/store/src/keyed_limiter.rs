@@ -11,7 +11,7 @@ pub struct KeyedLimiter {
     freed: Notify,
 }
 
-/// Frees its key when it is dropped.
+/// The right to work on one key. Dropping the permit lets another task acquire that key.
 #[derive(Debug)]
 pub struct KeyedPermit {
     limiter: Arc<KeyedLimiter>,
@@ -32,7 +32,8 @@ impl KeyedLimiter {
         in_flight.len() < self.concurrent_max && in_flight.insert(key.to_owned())
     }
 
-    /// Waits until no other task has this key, and fewer than the maximum have any.
+    /// Waits until no other task holds a permit for `key` and fewer than `concurrent_max` permits
+    /// are held in total.
     pub async fn acquire(self: &Arc<Self>, key: &str) -> KeyedPermit {
         loop {
             let mut freed = std::pin::pin!(self.freed.notified());

@@ -1,5 +1,5 @@
-//! A node's files beside the replicated log: the history, job files, outputs of commands, and small
-//! files that must survive a power cut.
+//! Storage for a node's files other than the raft log: the history, job files, outputs of commands,
+//! and small files that must survive a power cut.
 //!
 //! This crate writes, looks up and verifies data, but makes no policy decisions. The replicated
 //! state machine, on which this crate does not depend, decides which data is archived, dropped or

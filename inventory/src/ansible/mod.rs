@@ -181,7 +181,8 @@ fn set_device_variable(
         _ if matches!(field, ColumnTargetDeviceField::Secret(_)) => {
             return field.set_on_device(device, "", builder);
         }
-        // Ansible's other settings say nothing about the machine.
+        // Skip the remaining `ansible_*` variables without a warning, because they configure
+        // Ansible and do not describe the machine.
         _ if variable.starts_with("ansible_")
             && matches!(field, ColumnTargetDeviceField::Label(_)) =>
         {

@@ -39,7 +39,8 @@ impl JobYamlEmitter {
             }
             _ => {
                 self.try_write_inline(2, value, JobFileSection::Foreign, false);
-                // Drop the separator between a key and its value.
+                // Remove the leading space that `try_write_inline` wrote, because no key precedes
+                // this value.
                 self.out.remove(0);
             }
         }
@@ -319,8 +320,8 @@ fn is_plain_scalar(text: &str) -> bool {
         && !RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-/// Whether a string can be written unquoted as the rest of a line. This check is more permissive
-/// than the rule for job files.
+/// Whether a string can be written unquoted as the rest of a line. This check accepts more strings
+/// than `is_plain_scalar`, and is not used for job files.
 fn can_omit_quotes(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.chars().all(|letter| matches!(letter, ' '..='~') || letter.is_alphanumeric())

@@ -1,4 +1,4 @@
-//! Reads and checks a plug-in's declaration. Every error has its line.
+//! Parses and validates a plug-in's manifest, `plugin.yaml`. Every error gives its line number.
 
 use super::{
     MANIFEST_BYTES_MAX, PluginJob, PluginJobKind, PluginManifest, PluginParam, PluginParamType,
@@ -6,7 +6,8 @@ use super::{
 use crate::placeholders;
 use crate::yaml::{self, Content, Node, Place, YamlError};
 
-/// The first words of built-in and reserved jobs. A test of the jobs keeps the list complete.
+/// Names that a plug-in may not have, because they are prefixes of built-in or reserved job names.
+/// A test checks that the prefix of every built-in job is listed.
 const RESERVED_NAMES: &str = "affinity approval bucket bucketfs cert clock cluster command config \
     conn credential db debug device dlhc feed file firmware general group history host hw infra \
     job level license lock log master monitoring node nodes object permit plugin remote right \
@@ -15,7 +16,8 @@ const RESERVED_NAMES: &str = "affinity approval bucket bucketfs cert clock clust
 const ADDED_PARAMS: [&str; 3] = ["nodes", "batch", "stop_after_failures"];
 const JOBS_MAX: usize = 64;
 
-/// The facts about a program in the plug-in's folder that the check of its job needs.
+/// The properties of a program file in the plug-in's folder that are needed to validate a job that
+/// runs the program.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct ProgramFile {
@@ -24,7 +26,8 @@ pub struct ProgramFile {
 }
 
 impl ProgramFile {
-    /// `start` is the beginning of the file, with its first line.
+    /// Inspects a program file. `mode` is its Unix file mode, and `start` is its first bytes, which
+    /// must include the first line.
     pub fn new(mode: u32, start: &[u8]) -> ProgramFile {
         let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
         ProgramFile {
@@ -34,7 +37,8 @@ impl ProgramFile {
     }
 }
 
-/// A broken rule, with the keys and list indexes that lead to its value.
+/// A validation error in the manifest. `at` is the path of keys and list indexes to the invalid
+/// value.
 struct ManifestViolation {
     at: Vec<String>,
     why: String,
@@ -55,7 +59,8 @@ fn prefix_violation_path(
     })
 }
 
-/// The place of the deepest key on this way that the document has.
+/// The line and column of the value at the key path `at`. If the document lacks a part of that
+/// path, returns the position of the deepest key that exists.
 fn find_key_position(node: &Node, at: &[String], fallback: Place) -> Place {
     let Some((key, rest)) = at.split_first() else { return fallback };
     let found = match &node.content {
@@ -132,7 +137,9 @@ fn check_placeholders(
             let why = format!("`{name}` is no single value, so it has no placeholder; {remedy}");
             require(!matches!(param.kind, Lines | List | Dict | Object), &at, why)?;
         }
-        // Other braces stay as they are, but an argument that is one unknown word is a typo.
+        // Braces that name no parameter are normally passed to the program unchanged. An argument
+        // that consists only of `{unknown_name}` is rejected, because it is probably a mistyped
+        // placeholder.
         let alone = word.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         let is_known = |name: &str| job.params.iter().any(|param| param.name == name);
         let is_typo =

@@ -24,9 +24,10 @@ pub const RESULT_BYTES_MAX: usize = 64 << 10;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PluginManifest {
-    /// The first word of each job's name.
+    /// The plug-in's name. The name of each of its jobs must start with this name and an
+    /// underscore.
     pub name: String,
-    /// A label for people. The cluster tells versions apart by their SHA-256.
+    /// The version, for display only. The cluster identifies a version of a plug-in by its SHA-256.
     #[serde(default = "first_version")]
     pub version: String,
     /// The jobs by name.
@@ -37,16 +38,16 @@ fn first_version() -> String {
     "1".to_owned()
 }
 
-/// The kind of a plug-in's job, which limits its writes.
+/// The kind of a plug-in's job, which determines what the job may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum PluginJobKind {
-    /// Nothing.
+    /// The job changes nothing.
     Read,
-    /// The plug-in's part of the configuration.
+    /// The job may change the plug-in's own part of the cluster configuration.
     Modify,
-    /// The folders in `writes`.
+    /// The job may change files in the folders that its `writes` field lists.
     Act,
 }
 
@@ -55,11 +56,12 @@ pub enum PluginJobKind {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PluginJob {
-    /// The kind, which limits the job's writes.
+    /// The job's kind, which determines what the job may change.
     pub kind: PluginJobKind,
-    /// One line for the list of jobs.
+    /// A one-line description, which is shown in the list of jobs.
     pub summary: String,
-    /// The program, in the folder or by its absolute path, and its arguments.
+    /// The command line. Its first item is the program, as an absolute path or a path in the
+    /// plug-in's folder.
     pub run: Vec<String>,
     /// The help text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -67,31 +69,35 @@ pub struct PluginJob {
     /// The job's own parameters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub params: Vec<PluginParam>,
-    /// Sets of parameters for the help.
+    /// Example calls for the job's help text, each a map from parameter names to values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<Map<String, Value>>,
-    /// The groups that may run the job, beside root and exaadm.
+    /// The user groups that may run the job, in addition to root and the administrator group
+    /// `exaadm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// A selector of nodes, or a list of them.
+    /// The nodes on which the job runs, as one node selector or a list of them. The default is all
+    /// nodes.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub nodes: Value,
-    /// Paths below `plugin/NAME`, with placeholders.
+    /// The locks that the job takes, as paths below `plugin/NAME`. A path may contain `{parameter}`
+    /// placeholders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locks: Option<Vec<String>>,
-    /// The folders that an act may change.
+    /// The folders in which a job of the kind `act` may change files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes: Vec<String>,
     /// Whether the job runs on one node only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once: bool,
-    /// Whether a dry run of an act starts the program.
+    /// Whether the program is also started for a dry run. Only a job of the kind `act` may set
+    /// this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// The time limit on each node.
     #[serde(default = "default_number::<300>")]
     pub timeout_s: u64,
-    /// The memory limit of all its processes on a node.
+    /// The limit on the total memory of the job's processes on one node.
     #[serde(default = "default_number::<512>")]
     pub memory_mib: u64,
     /// The limit of processes on a node.
@@ -108,7 +114,8 @@ const fn default_number<const NUMBER: u64>() -> u64 {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PluginParam {
-    /// The key in `params`, and the name of its placeholder.
+    /// The parameter's name, which is also the name of its `{placeholder}` in the job's command
+    /// line.
     pub name: String,
     /// The type.
     #[serde(rename = "type", default)]
@@ -116,10 +123,11 @@ pub struct PluginParam {
     /// The help text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
-    /// Whether the value stays out of records, logs and arguments.
+    /// Whether the value is a secret, which is kept out of the job history, logs and the program's
+    /// command line.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secret: bool,
-    /// Whether a caller may leave it out.
+    /// Whether a caller may omit the parameter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
 }
@@ -178,7 +186,8 @@ impl PluginJob {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ProgramResult {
-    /// The job's output, in place of the log.
+    /// The value to return as the job's output. If it is absent, the output is the text that the
+    /// program printed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
     /// The reason why the run has failed.
@@ -190,7 +199,8 @@ pub struct ProgramResult {
     /// A merge patch (RFC 7396) for `app/NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merge: Option<Map<String, Value>>,
-    /// The keys that lead to each value in `merge` that contains a secret. The node sets them.
+    /// The key path of each value in `merge` that contains a secret. The node that ran the program
+    /// sets this field, not the program.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub secret_paths: Vec<Vec<String>>,
 }

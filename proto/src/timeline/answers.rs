@@ -1,4 +1,4 @@
-//! The summary sentences that come first in a timeline.
+//! Builds the sentences that summarize a timeline. They are shown before its rows.
 
 use super::outages::{Outage, outages};
 use super::rows::{self, shown};
@@ -66,7 +66,7 @@ fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
         match one.seen.event.as_deref() {
             Some("problem") => drop(open.insert(key, one)),
             Some("solved") => drop(open.remove(&key)),
-            // A node's start ends its earlier problems.
+            // A restart of a node resolves all problems that were reported for it before.
             Some("started") => open.retain(|(node, _), _| *node != one.seen.node),
             _ => {}
         }

@@ -33,7 +33,8 @@ impl Placed {
         }
     }
 
-    /// Applies this record's clock correction to another time from the same clock.
+    /// Shifts `time` by the same clock correction as this record's own time. `time` must come from
+    /// the same clock as the record.
     pub fn corrected(&self, time: Time) -> Time {
         Time(time.0 + self.time.0 - self.seen.at().0)
     }
@@ -46,13 +47,14 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let mut newest = 0;
     let mut stops = BTreeSet::new();
     for (index, seen) in records {
-        // Every node receives a stopping node's stop reason, so two successive masters may both
-        // record the stop.
+        // Skip a duplicate stop event. A node that stops sends its stop reason to every other node,
+        // so two successive masters may both record the same stop.
         if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
             continue;
         }
-        // A record written before cluster feature level 3 has no raft log index, so it keeps its
-        // position in the history.
+        // Records from older daemon versions (before cluster feature level 3) have no raft log
+        // index. Such a record gets the highest index seen so far, so that it stays behind the
+        // records that precede it in the history.
         let is_step = seen.clock_step_us().is_some();
         let log = if is_step { seen.after } else { seen.log.last() }.unwrap_or(newest);
         newest = newest.max(log);
@@ -108,9 +110,9 @@ fn correct_for_clock_steps(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
 /// before which the event belongs.
 fn position_local_event(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    // A jump of the wall clock has no raft log entry of its own. The jump happened at some point
-    // after the entry in its `after` field, so it may be later than an event that was observed
-    // after the same entry.
+    // Find the last record that certainly precedes this event. A clock jump that is ordered at the
+    // same raft index `after` does not count. The jump happened at an unknown time after that
+    // entry, so it may be later than this event.
     let was_known =
         |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
     let applied = logged.partition_point(|other| other.log <= after);

@@ -4,7 +4,8 @@
 use super::{Names, Placed, name_of};
 use crate::time::Time;
 
-/// The prefix of the timestamp that says when a restarted node was last known to be alive.
+/// In the text of a `started` event, this string precedes the time at which the node was last known
+/// to be running.
 const LAST_ALIVE_PREFIX: &str = ", last there at ";
 
 /// Maximum time between the first contact with a starting node and its start event.
@@ -140,8 +141,9 @@ impl Outage {
                 format!("{name} was away from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {
-                // Do not rule out a restart, because a node reports its restart only shortly after
-                // it responds again.
+                // The message says only that no restart was reported. The node may still have
+                // restarted, because its `started` event is recorded shortly after it responds
+                // again.
                 format!("{name} did not respond from {from} to {to}, and has reported no restart")
             }
             (None, to) => {

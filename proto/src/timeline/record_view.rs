@@ -98,7 +98,7 @@ impl Entries {
     }
 }
 
-/// Stages that the timeline shows.
+/// The submission and end time of a job, which are the only stage times that the timeline shows.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenStages {
@@ -116,7 +116,8 @@ pub struct SeenResult {
     pub result_desc: Option<String>,
     /// The revision that the job created.
     pub result_revision: Option<u64>,
-    /// The cached text of the job's row, set when [`Seen::condense`] drops the source fields.
+    /// The job's description for its timeline row. [`Seen::condense`] stores it here before
+    /// dropping the large fields from which it is built.
     #[serde(skip)]
     pub(super) row_text: Option<String>,
 }

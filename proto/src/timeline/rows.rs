@@ -162,7 +162,8 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
 /// Describes a job's effect or its error.
 pub(super) fn describe_job(seen: &Seen, names: &Names) -> String {
     let text = match seen.outcome {
-        // Some jobs, such as granting a permit, change no configuration.
+        // Describe a job that changed no configuration by its parameters, like an action. An
+        // example is a job that grants a permit (a right to run device actions).
         Some(Outcome::Ok) if seen.kind == Some(Kind::Act) || seen.change.is_empty() => {
             describe_action(seen, names)
         }
@@ -209,8 +210,8 @@ pub(super) fn describe_failure(seen: &Seen, outcome: Option<Outcome>, names: &Na
     let word = outcome.map_or("not over", Outcome::name);
     let why = seen.result.result_desc.as_deref().unwrap_or("no reason was given");
     let why = ellipsize(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
-    // Skip JSON output of device requests, from which the job has already derived its error
-    // message.
+    // Quote a failed command's last output line only if it adds information. A line of JSON is a
+    // device's raw response, from which the job has already derived its error message.
     let adds_something = |line: &&str| !line.starts_with('{') && !why.contains(line);
     match failed().map(|one| one.last_line.as_str()).find(adds_something) {
         Some(line) => format!("{word}{place}: {why}; it printed \"{line}\""),

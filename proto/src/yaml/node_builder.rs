@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads one document; `None` if there is nothing in it.
 pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
-    // Request bodies are at most 1 MiB. Larger input is the caller's own file, such as a list of
-    // all devices, and gets a higher limit.
+    // The limit on the number of values grows with inputs above 1 MiB. Such an input cannot be an
+    // untrusted request body. It is a local file of the caller, such as a list of all devices.
     let left = VALUES_MAX.max(text.len() / 8);
     let mut reader = YamlNodeReader { text, events, anchors: BTreeMap::new(), budget: left };
     loop {
@@ -130,7 +130,9 @@ impl<'a> YamlNodeReader<'a> {
             match self.next_event()? {
                 (Event::SequenceEnd, _) => return Ok(Content::List(items)),
                 (event, span) => {
-                    // YAML reads a JSON-style comment as a scalar that continues on the next line.
+                    // YAML reads a `//` comment in a JSON list as the start of an unquoted string
+                    // that continues on the next line. Check items that span lines for this
+                    // mistake.
                     if span.start.line() != span.end.line() {
                         reject_json_comment(&event, span_start(&span), true)?;
                     }

@@ -1,4 +1,4 @@
-//! Formats a job's example parameters as a command line. It is the reverse of `params`.
+//! Formats a job's example parameters as a command line. The module `job_params` does the reverse.
 
 use serde_json::Value;
 

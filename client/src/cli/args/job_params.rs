@@ -92,7 +92,8 @@ pub fn parse_inline_params(words: &[String]) -> Result<CliJobParamsByName, CliEr
         None => Ok(CliJobParamsByName::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
-        // Only the first word selects the syntax, so `nodes: rack=r1` is a single parameter.
+        // Use the `name=value` syntax only if the first word has that form. `nodes: rack=r1`
+        // therefore remains a single parameter.
         Some(first) if split_assignment(first).is_some() => parse_assignments(words),
         Some(_) => parse_name_value_pairs(words),
     }
@@ -211,7 +212,8 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<CliJobParamValue, Cli
     if typed != text {
         return Ok(CliJobParamValue::from_node(node, text.into()));
     }
-    // A bare word keeps its spelling, in case the job expects a string.
+    // Keep the original spelling of an unquoted scalar such as `8.10`, because the job may declare
+    // the parameter as a string.
     let given = CliJobParamValue::from_node(node, text.as_str().into());
     Ok(CliJobParamValue { text: Some(text), error: value.err(), ..given })
 }

@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use tiebeam_proto::nearest::nearest;
 
-/// Commands that take inline YAML.
+/// The subcommands that take job parameters as `name: value` words.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
 const COMMANDS_WITH_JOBS: [&str; 3] = ["bucket", "plugin", "template"];
 /// The name under which the program behaves as `exec`.
@@ -85,7 +85,8 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
     // that command. Prefixes such as `device` and `job` are also the first words of job names.
     let is_command = nearest(noun, commands)
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
-    // These commands leave the verbs that they lack to the jobs: `bucket add`, `plugin list`.
+    // For the commands in `COMMANDS_WITH_JOBS`, a verb that is not a subcommand names a job. For
+    // example, `bucket add` runs the job `bucket_add`.
     let group = root.find_subcommand(noun).filter(|_| COMMANDS_WITH_JOBS.contains(&noun.as_str()));
     let is_job_verb =
         group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
@@ -192,8 +193,9 @@ fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
     Some(takes(argument, !letters.as_str().is_empty()))
 }
 
-/// Whether `word` is a `-o` inside a parameter value. Scripts pass `-o` in values, so only
-/// `--output` counts as an option there.
+/// Whether `word` begins with `-o` and follows a job parameter. Such a word is part of the
+/// parameter's value, because scripts pass `-o` in values. Only the long form `--output` counts as
+/// an option there.
 fn is_dash_o_inside_param_value(word: &str, inline: &[String]) -> bool {
     word.starts_with("-o") && inline.iter().any(|word| is_param_key(word) || word.contains(": "))
 }

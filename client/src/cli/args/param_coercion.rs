@@ -33,7 +33,8 @@ pub fn preserve_declared_strings(
 }
 
 fn json_pointers_to_strings(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
-    // An older daemon's schema has no `x-strings`.
+    // For a list or map of strings, return the empty pointer, which covers the whole value. Check
+    // this first, because an older daemon's schema lacks the `x-strings` list that is read below.
     if declared.texts {
         return vec![String::new()];
     }
@@ -101,7 +102,8 @@ fn matches_type(value: &Value, wanted: &str) -> bool {
         "list" | "tuple" | "array" => value.is_array(),
         "dict" => value.is_object(),
         "bytes" => value.is_string() || value.get("base64").is_some(),
-        // In ConfD, `object` means any type. Unknown types from a newer daemon are accepted too.
+        // Accept any value for `object`, which means "any type" in job declarations. Also accept
+        // any value for an unknown type from a newer daemon.
         _ => true,
     }
 }

@@ -25,12 +25,13 @@ pub struct BucketCommand {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum BucketSubcommand {
-    /// Upload a file; when the command ends, every node that answers and has room has it
+    /// Upload a file, and wait until every reachable node with enough disk space has a copy
     Put {
         /// The local file, or - for standard input
         #[arg(value_name = "FILE")]
         from: PathBuf,
-        /// A bare bucket, or a path that ends with /, takes the local file's name
+        /// The destination; the local file's name is appended to a bare bucket or a path ending in
+        /// /
         #[arg(value_name = "BUCKET/PATH")]
         to: String,
     },
@@ -112,11 +113,12 @@ fn get(session: &mut CliSession, from: &str, to: &Path) -> Result<(), CliError> 
     let name = from.rsplit('/').next().unwrap_or_default();
     let target = if to.is_dir() { to.join(name) } else { to.to_owned() };
     let failed = |source| CliError::File { what: "write", path: target.clone(), source };
-    // A rename would replace a device or a pipe instead of writing to it.
+    // Write directly to a device or a pipe. Renaming a temporary file would replace it.
     if target.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return Ok(download(&mut File::create(&target).map_err(failed)?).map(drop)?);
     }
-    // The target is replaced only by a whole and verified file.
+    // Download to a temporary file and rename it, so that only a complete and verified file
+    // replaces the target.
     let real = target.canonicalize().unwrap_or_else(|_| target.clone());
     let partial = real.with_file_name(format!(".tiebeam-{}.part", std::process::id()));
     let mut file = File::create_new(&partial).map_err(failed)?;
@@ -187,7 +189,8 @@ pub fn render_file_table(files: Vec<Value>, screen: &OutputSettings) -> String {
     render_list(screen, files, &["path", "size", "job"], cells)
 }
 
-/// Goes on after a path that is no file, and then exits with 1, as `rm` does.
+/// Deletes the files. Like `rm`, it continues after a path that does not exist, and then returns
+/// exit status 1.
 fn delete(
     session: &mut CliSession,
     paths: &[String],

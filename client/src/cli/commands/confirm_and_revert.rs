@@ -13,7 +13,7 @@ use tiebeam_proto::ResultObject;
 
 #[derive(clap::Args, Clone, Debug)]
 struct ConfirmOrRevertArgs {
-    /// The job that made the change; `tiebeam status` lists those that wait
+    /// The job that made the change; `tiebeam status` lists the unconfirmed changes
     #[arg(value_name = "ID")]
     job: String,
     /// The reason, which is kept in the record
@@ -45,7 +45,7 @@ impl RunnableSubcommand for ConfirmCommand {
     }
 }
 
-/// Renders the id of the job whose change is kept.
+/// Renders the id of the job whose change was confirmed.
 pub fn render_confirmed_job_id(job: &str, screen: &OutputSettings) -> String {
     screen.render_value(&json!({"confirmed": job}))
 }

@@ -1,4 +1,5 @@
-//! `tiebeam databases`: prints one row for each database, worst first.
+//! `tiebeam databases`: prints one row for each database. Databases that are down or have problems
+//! come first.
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
@@ -54,7 +55,7 @@ struct DatabaseNodeSlots {
     vacancies: usize,
 }
 
-/// One database, as the formats other than the table print it.
+/// One row of the database list. Every output format except the table serializes it directly.
 #[derive(Serialize)]
 struct DatabaseListRow {
     name: String,

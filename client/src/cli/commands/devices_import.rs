@@ -140,8 +140,9 @@ impl DeviceImportArgs {
         Ok(CliExitStatus::Ok)
     }
 
-    /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
-    /// chunks may collide or be too large in total.
+    /// Removes the devices that earlier chunks added, after a later chunk has failed. A chunk can
+    /// fail despite its dry run, because it may conflict with another chunk, or all chunks together
+    /// may exceed the configuration's size limit.
     fn remove_added_devices(&self, results: &DeviceNamesByImportResult, session: &mut CliSession) {
         let folded = |key| {
             results.get(key).map(|all| hostlist::compress_names(all.iter().map(String::as_str)))
@@ -173,8 +174,8 @@ fn is_registered_device(name: &str, session: &mut CliSession) -> bool {
     session.client().is_ok_and(list)
 }
 
-/// Splits the devices into JSON strings that each fit into a request. A chunk repeats the PDUs that
-/// its outlets refer to, because its dry run does not see the other chunks.
+/// Splits the devices into JSON strings that each fit into a request. Each chunk also includes the
+/// PDUs that power its devices, because the dry run of a chunk does not see the other chunks.
 fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut piece = Map::new();

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
-/// The time that the first call waits. Most jobs finish within it. For a longer job the call
-/// returns the id, which the Ctrl-C handler and the progress bar need.
+/// The time that the initial `job_exec` call waits for the result. Most jobs finish within it. For
+/// a longer job the call returns the job id, which the Ctrl-C handler and the progress bar need.
 const INITIAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Run a job, wait for its last stage, print its output
@@ -77,7 +77,8 @@ pub(super) fn run_and_wait(
         interrupt.set_job_id(&result.result_jobid);
         match wait_for_result(&client, &result.result_jobid, &interrupt) {
             Ok(ended) => result = ended,
-            // Report a warning, because an error would suggest that no job was started.
+            // The job has started, and only the wait failed. Report that as a warning, because an
+            // error would suggest that no job was started.
             Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
         }
     }

@@ -10,10 +10,10 @@ use clap::Args;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A job and how it is to run.
+/// A job's name, parameters and start options, as given on the command line.
 #[derive(Args, Clone, Debug, Default)]
 pub struct JobInvocationArgs {
-    /// The job, unless it is the first word
+    /// The job's name, as an alternative to giving it as the first argument
     #[arg(short = 'c', long = "job", value_name = "JOB")]
     pub job: Option<String>,
     /// Parameters as one YAML mapping

@@ -83,7 +83,7 @@ fn follow_job(
         if done {
             break;
         }
-        // Skip the bar if the job finished after the wait returned.
+        // Do not update the progress bar if the job finished between the `wait` and `info` calls.
         if let Some(bar) = bar.as_ref().filter(|_| info["outcome"].is_null()) {
             bar.update(job, &info);
         }

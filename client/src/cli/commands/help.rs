@@ -64,7 +64,8 @@ fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExi
     let screen = session.screen;
     let mut text = String::new();
     for line in client.job_help(job)?.lines() {
-        // Omit the JSON examples on a terminal only, because scripts may parse them.
+        // On a terminal, omit the JSON examples, because they are printed as command lines below.
+        // Keep them in a pipe, because scripts may parse them.
         if !(screen.terminal && line.starts_with("Example: ")) {
             text.push_str(&format!("{line}\n"));
         }

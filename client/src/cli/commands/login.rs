@@ -88,7 +88,8 @@ impl RunnableSubcommand for LoginCommand {
 
 impl RunnableSubcommand for LogoutCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        // Logout is about the token, so any other user, password or certificate is ignored.
+        // Authenticate the logout with the token that it revokes, and ignore any other user,
+        // password or certificate.
         let mut options =
             GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
@@ -165,8 +166,8 @@ fn save_login(
         ca: target.ca.as_ref().map(absolute),
         user: Some(user.to_owned()),
         token_file: Some(token_file.clone()),
-        // Keep the client certificate, because a cluster that requires one also requires it with a
-        // token.
+        // Save the client certificate too. A cluster that requires client certificates also
+        // requires them for calls with a token.
         cert: target.certificate.as_ref().map(|(cert, _)| absolute(cert)),
         key: target.certificate.as_ref().map(|(_, key)| absolute(key)),
         ..ClientConfigFile::default()

@@ -1,4 +1,4 @@
-//! `tiebeam man-pages`: the help texts as manual pages, for packages.
+//! `tiebeam man-pages`: writes the help texts as manual pages, which distribution packages install.
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::commands;

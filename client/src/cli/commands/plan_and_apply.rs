@@ -59,10 +59,10 @@ pub struct ApplyCommand {
     /// The reason, which is kept in the record (default: the plan's reason)
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Begin at this time, and compare with the plan then: 2026-11-22T01:00:00+01:00
+    /// Start at this time, and check then that the plan still holds: 2026-11-22T01:00:00+01:00
     #[arg(long, value_name = "TIME")]
     not_before: Option<String>,
-    /// The same time as in `tiebeam plan --confirm-within` (default: that time)
+    /// Must equal the value given to `tiebeam plan --confirm-within` (default: that value)
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
     confirm_within: Option<Duration>,
 }

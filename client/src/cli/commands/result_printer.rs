@@ -18,7 +18,8 @@ use tiebeam_proto::outcome::UNFINISHED;
 
 /// Renders the job's output, or the plan of a dry run, for standard output.
 pub fn render_job_output(result: &ResultObject, screen: &OutputSettings) -> String {
-    // A job that is no dry run has no diff here, only the id of its plan or its time to confirm.
+    // Only a dry run has a `diff` in `result_plan`. For other jobs that field holds metadata, such
+    // as the id of the applied plan or the confirmation deadline.
     let dry_run = result.result_plan.as_ref().filter(|plan| plan.get("diff").is_some());
     match (&result.result_output, dry_run) {
         (Some(output), _) => screen.render_value(output),

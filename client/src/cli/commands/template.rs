@@ -1,4 +1,4 @@
-//! `tiebeam template set`: sends a template that is written in a file.
+//! `tiebeam template set`: creates or replaces a template from a local YAML file.
 
 use super::config::run_job;
 use super::config::set::render_change_diff;
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_proto::yaml;
 
-/// The places at which `0644` and `8.10` are meant as they are typed.
+/// JSON pointers to the template fields whose scalars stay strings, so that `0644` or `8.10` is not
+/// parsed as a number.
 const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/verify"];
 
 /// Render the configuration into files on the nodes
@@ -31,7 +32,7 @@ pub struct TemplateCommand {
 enum TemplateSubcommand {
     /// Create or replace a template, and print the diff
     Set {
-        /// YAML with the parameters of template_set; a file may have `source: FILE` for `text`
+        /// YAML with the parameters of template_set; in `files`, `source: FILE` may replace `text`
         #[arg(value_name = "FILE")]
         file: PathBuf,
         /// The reason, which is kept in the record
@@ -51,7 +52,8 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
     })
 }
 
-/// A `source` is relative to the template's own file.
+/// Reads a template file as parameters for `template_set`. Each `source` path is resolved relative
+/// to the template file, and replaced by that file's content as `text`.
 fn read_template(path: &Path) -> Result<Value, CliError> {
     let unusable =
         |why: &dyn std::fmt::Display| CliError::usage(format!("{}: {why}", path.display()));

@@ -1,4 +1,4 @@
-//! `tiebeam console`: opens the browser, logged in.
+//! `tiebeam console`: opens the web console in a browser, with a one-time login code.
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::cli_error::CliError;

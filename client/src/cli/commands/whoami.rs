@@ -1,4 +1,4 @@
-//! `tiebeam whoami`: prints the user as whom the cluster authenticates the caller.
+//! `tiebeam whoami`: prints the caller's authenticated identity.
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::cli_error::CliError;

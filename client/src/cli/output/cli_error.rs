@@ -108,7 +108,8 @@ impl CliError {
 
     /// The message, followed by the messages of all its sources.
     fn full_message(&self) -> String {
-        // `Call` already displays the inner error, so start with that error's source.
+        // The message of `CliError::Call` is that of the wrapped error. Start with the wrapped
+        // error's source, so that the message is not repeated.
         let mut source = match self {
             CliError::Call(error) => std::error::Error::source(error),
             other => std::error::Error::source(other),

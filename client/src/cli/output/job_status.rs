@@ -26,7 +26,7 @@ pub struct JobStatusChange {
     pub kind: &'static str,
     /// The line to print.
     pub text: String,
-    /// The colour class.
+    /// The colour in which the line is printed.
     pub tone: TextColour,
 }
 

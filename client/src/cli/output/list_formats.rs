@@ -62,9 +62,9 @@ fn csv_cell(value: &Value) -> String {
     text
 }
 
-/// Returns a cell's text and colour. On a terminal, `newer` in the `compared` column becomes
-/// "update available". The value describes the firmware image, but could be misread as describing
-/// the installed version.
+/// Returns a cell's text and colour. On a terminal, `newer` in the `compared` column of a firmware
+/// listing becomes "update available". `newer` means that the available image is newer, but could
+/// be misread as saying that the installed version is.
 fn table_cell(column: &str, text: &str, screen: &OutputSettings) -> (String, TextColour) {
     if screen.terminal && column == "compared" && text == "newer" {
         return ("update available".to_owned(), TextColour::Warning);
@@ -116,8 +116,8 @@ impl TabularOutput {
         }
     }
 
-    /// Renders the first column, one name per line. Skips rows without a name, such as a login in
-    /// the history.
+    /// Renders the first column, one value per line. Skips rows in which it is empty, such as the
+    /// history's login records, which have no job id.
     fn render_first_column(&self, screen: &OutputSettings) -> String {
         let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
         names.map(|name| screen.escape_to_single_line(name).into_owned() + "\n").collect()
@@ -132,7 +132,8 @@ impl TabularOutput {
         };
         let header = Vec::from_iter(used.iter().map(|at| self.columns[*at].as_str()));
         let table = screen.render_table(&header, &Vec::from_iter(self.cells.iter().map(toned)));
-        // The header shows the columns already.
+        // Print the output's other fields below the table. Skip `columns`, because the header
+        // already shows them.
         let rest = self.rest.iter().filter(|(key, _)| *key != "columns");
         let rest = rest.filter(|(_, value)| screen.terminal && !cell_text(value).is_empty());
         table

@@ -198,7 +198,7 @@ impl OutputSettings {
         format!("{}\n", lines.join("\n"))
     }
 
-    /// Colours `text` by its tone. The caller must have escaped it already.
+    /// Colours `text`. The caller must have escaped its control characters already.
     pub fn colourize(&self, text: &str, tone: TextColour) -> String {
         match tone {
             TextColour::Plain => text.to_owned(),

@@ -1,4 +1,4 @@
-//! Shows numbers of bytes: as a size, and as the progress bar of a transfer.
+//! Formats byte counts as readable sizes, and shows the progress bar of a file transfer.
 
 use super::progress_bar::is_stderr_interactive;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -20,12 +20,12 @@ pub fn format_bytes(bytes: u64) -> String {
 #[derive(Debug)]
 pub struct TransferProgressBar {
     bar: ProgressBar,
-    /// What the command waits for after the last byte.
+    /// The message shown after the last byte is transferred, while the command still waits.
     last_step: &'static str,
 }
 
 impl TransferProgressBar {
-    /// `last_step` is shown after the last byte.
+    /// Creates the progress bar. `last_step` is the message to show once all bytes are transferred.
     pub fn new(last_step: &'static str) -> TransferProgressBar {
         if !is_stderr_interactive() {
             return TransferProgressBar { bar: ProgressBar::hidden(), last_step };
@@ -42,7 +42,8 @@ impl TransferProgressBar {
         }
     }
 
-    /// `total` is `None` for a pipe.
+    /// Shows that `done` bytes are transferred. `total` is `None` if the size is unknown, as for a
+    /// pipe.
     pub fn update(&self, done: u64, total: Option<u64>) {
         if let (Some(total), None) = (total, self.bar.length()) {
             self.bar.set_length(total);

@@ -54,7 +54,8 @@ pub struct ClientConfigFile {
 /// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
 pub struct ClientEnvAndConfigFile {
-    /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
+    /// The `TIEBEAM_*` environment variables, keyed by their names without that prefix, such as
+    /// `URL`.
     pub variables: BTreeMap<String, String>,
     /// The client file.
     pub file: ClientConfigFile,
@@ -85,9 +86,9 @@ pub struct ClusterConnectionTarget {
     pub token_file: Option<PathBuf>,
     /// Client certificate and key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Whether the client certificate belongs to the user in `client.yaml`, while another user is
-    /// named without a password. The certificate is then not sent, because the call would run as
-    /// its owner.
+    /// Whether to withhold the saved client certificate. This is the case if the caller names a
+    /// different user than `client.yaml` does and gives no credentials, because the call would then
+    /// run as the certificate's owner.
     pub foreign_cert: bool,
     /// Describes the cluster that the saved login belongs to. Set only if the saved login was
     /// ignored because the call goes to a different cluster.
@@ -125,8 +126,8 @@ impl ClientEnvAndConfigFile {
         if options.cluster.is_some() && !file.url.is_empty() {
             variables.clear();
         }
-        // `tiebeam logout` deletes the token file. The call then goes without a login, and its
-        // error asks the user to log in.
+        // Ignore a token file that is missing, as it is after `tiebeam logout`. The call is then
+        // sent without credentials, and its error asks the user to log in.
         file.token_file = file.token_file.filter(|path| path.exists());
         let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
         let both = named.as_ref().zip(file.ca.as_ref());
@@ -234,8 +235,9 @@ pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> CliError {
     CliError::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
 }
 
-/// The path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`. Without a home directory
-/// there is none, because a file in the working directory cannot be trusted.
+/// Returns the path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`, or `None`
+/// without a home directory. The working directory is no fallback, because a file there cannot be
+/// trusted.
 pub fn default_client_file() -> Option<PathBuf> {
     let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let folder = folder.filter(|path| path.is_absolute());

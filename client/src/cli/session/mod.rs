@@ -1,4 +1,5 @@
-//! The context of a running command: options, screen, and a client that connects on first use.
+//! The context of a running command: its global options, its output settings, and a client that is
+//! built on first use.
 
 pub mod connection_target;
 pub mod node_address_cache;
@@ -18,7 +19,7 @@ use std::io::Write;
 pub struct CliSession {
     /// The options that every command has.
     pub options: GlobalCliOptions,
-    /// Standard output.
+    /// The output settings for standard output.
     pub screen: OutputSettings,
     client: Option<blocking::Client>,
     login_cluster: Option<String>,

@@ -167,12 +167,13 @@ impl State {
             }
         }
         if new.cause == ClusterRecoveryKind::Restored {
-            // Update every user's revision, which invalidates their bearer tokens. The backup does
-            // not contain later logouts.
+            // Bump the revision of every user's entry, which invalidates the user's bearer tokens.
+            // A token that was revoked after the backup was made would otherwise be valid again.
             for user in self.config_section_keys("users") {
                 config = config.bump_revision_at(&path(&["users", &user]), revision)?;
             }
-            // A trial copy of a cluster must not run the original's schedules.
+            // Pause all job schedules. The restored cluster may be a test copy, which must not run
+            // the same scheduled jobs as the original.
             for name in self.config_section_keys(schedules::SECTION) {
                 let paused = path(&[schedules::SECTION, &name, "paused"]);
                 config = config.set(&paused, &json!(true), revision)?;
@@ -181,8 +182,9 @@ impl State {
         Ok(config)
     }
 
-    /// Drops the plans, because they may have been used since. Also confirms each change whose
-    /// revert would resume a schedule after a restore, or bring back a secret without its key.
+    /// Drops all saved dry-run plans, because log entries that are now lost may have applied them.
+    /// Also cancels the automatic revert of an unconfirmed change if that revert would resume a
+    /// schedule after a restore, or bring back a secret whose encryption key is missing.
     fn drop_plans_and_unsafe_reverts(&mut self, new: &ClusterRecoveryParams) {
         self.plans.clear();
         let is_restored = new.cause == ClusterRecoveryKind::Restored;
@@ -298,8 +300,8 @@ impl State {
         job
     }
 
-    /// Makes the node the only voter. The incarnation of every other member is retained
-    /// permanently, so that none can rejoin under its old raft id.
+    /// Makes the node the only voter. Each former member's incarnation number, which is part of its
+    /// raft id, is retained permanently, so that none can rejoin under its old raft id.
     fn make_only_voter(&mut self, new: &ClusterRecoveryParams, index: u64) {
         let raft_id = self.next_raft_id(new.node);
         for (node, member) in &self.members {
@@ -336,8 +338,8 @@ impl State {
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::replicated_state::ClusterKeyStatus::default();
-        // Keep this node's observation cursor, so that the events and logins in its local spool
-        // file are not recorded twice.
+        // Keep only this node's position in its local spool of audit events, so that the events and
+        // logins in that spool are not recorded twice.
         let own = self.told.get(&new.node).cloned();
         self.told = own.into_iter().map(|cursor| (new.node, cursor)).collect();
         // Keep the cluster id, because users' certificates contain it. Old members are rejected by

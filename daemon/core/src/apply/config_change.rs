@@ -192,7 +192,8 @@ impl State {
         Ok(())
     }
 
-    /// `one_time` is the hash of a one-time secret, and its lifetime.
+    /// Builds a user's credential from a password hash. `one_time` holds the hash of a one-time
+    /// secret and its lifetime in microseconds, which is converted to expiry times here.
     fn new_credential(
         &self,
         hash: Option<String>,

@@ -11,7 +11,8 @@ use serde_json::Value;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
 impl State {
-    /// Returns [`ApplyResult::Stale`] for a step that no longer fits the database.
+    /// Applies one step of a database's failover. Returns [`ApplyResult::Stale`] if the step was
+    /// decided for another epoch, or is not allowed in the database's current state.
     pub(super) fn apply_database_failover_step(
         &mut self,
         entry: &mut ApplyContext,
@@ -111,7 +112,9 @@ impl State {
         }
     }
 
-    /// Holds every database, because the instances may be newer than a recovered State.
+    /// Puts every database on hold, so that agents leave its instances alone until the next
+    /// election. After a cluster recovery or restore, the instances' data may be newer than the
+    /// recovered failover state.
     pub(super) fn hold_databases_after_recovery(&mut self) {
         let hold = |(id, state)| (id, DatabaseFailoverState { held: true, ..state });
         self.databases = self.databases.clone().into_iter().map(hold).collect();

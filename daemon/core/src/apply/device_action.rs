@@ -68,7 +68,8 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Adds the job to its device's past actions, if it has sent a request.
+    /// Adds the job to the list of recent actions on its device, if the job has sent a request to
+    /// that device.
     pub(super) fn record_past_device_action(&mut self, job: &Job, outcome: Outcome, time: Time) {
         let Some(aim) = job.own_device_action().filter(|_| job.has_logged_device_request()) else {
             return;

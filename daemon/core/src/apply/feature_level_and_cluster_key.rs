@@ -43,8 +43,8 @@ impl State {
         let key = &mut self.shared_key;
         match step {
             ClusterKeyRotationStep::Made { number, print } => {
-                // An unused new key may be replaced, because it may have been lost with the node
-                // that generated it.
+                // Accept a new cluster key if a rotation is due, or if the previous new key is not
+                // in use yet. That unused key may have been lost with the node that generated it.
                 if *number > key.number && (key.due || (key.number > 0 && !key.used)) {
                     (key.number, key.print) = (*number, print.clone());
                     (key.used, key.due) = (false, false);

@@ -38,8 +38,8 @@ impl State {
         ApplyResult::Done
     }
 
-    /// If the history must store a full copy of the configuration at `revision`, keeps that
-    /// configuration in State until the job that created it is archived. `revision` is the newest
+    /// Retains the current configuration if the history must store a full copy of it. The copy is
+    /// archived later, together with the job that created it. `revision` must be the newest
     /// revision.
     pub(super) fn retain_config_for_archive(&mut self, revision: u64) {
         if is_full_config_copy_due(revision) {

@@ -53,8 +53,9 @@ impl State {
         ApplyResult::Job { id, record: None }
     }
 
-    /// Whether the master must submit a schedule's run anew. A new password of the owner must not
-    /// decline the run, as it would decline a call.
+    /// Whether a scheduled job's submission is outdated, so that the master must submit it again.
+    /// That is the case if the schedule or its owner's user entry has changed since the master read
+    /// them. Without this check, a password change by the owner would make the job end as declined.
     fn is_scheduled_run_stale(&self, run: &ScheduledRun, submission: &JobSubmission) -> bool {
         !self.is_scheduled_run_current(run)
             || self.user_entry_revision(&submission.user) != Some(submission.credential_revision)

@@ -37,7 +37,7 @@ pub(crate) struct ApplyContext {
     pub index: u64,
     pub term: u64,
     pub header: RaftProposalHeader,
-    /// Whether records include the indexes of their log entries.
+    /// Whether history records list the raft log indexes of the entries that produced them.
     records_index: bool,
     effects: Vec<RaftApplyEffect>,
     events: u32,
@@ -204,8 +204,9 @@ impl State {
         mut record: Arc<JobRecord>,
     ) -> Arc<JobRecord> {
         assert!(record.outcome.is_some(), "only a job that ended is archived");
-        // Command records carry a salt from feature level 3 on. Reuse the first such salt for the
-        // job's result.
+        // Copy the first command's hash salt to the job's result. The result may quote command
+        // output, so it must be erasable from the history together with that output. Commands have
+        // a salt from feature level 3 on.
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
             Arc::make_mut(&mut record).result.salt = Some(salt);
         }
@@ -219,8 +220,8 @@ impl State {
         record
     }
 
-    /// Removes expired token revocations, join tokens and derived secrets, at most four of each per
-    /// entry.
+    /// Removes expired token revocations, join tokens and the data for deriving secrets in job
+    /// outputs. To bound the work per log entry, it removes at most four of each.
     fn prune_expired_secrets(&mut self) {
         let clock = self.clock_us;
         let ended = self.revoked.iter().take(4).filter(|(_, end)| **end < clock);

@@ -132,7 +132,8 @@ impl State {
         let mut doubt = self.doubts.get(&ended.job).cloned().expect("the caller looked");
         let is_reported =
             |(key, node): &(String, u32)| *key == ended.key && *node == ended.record.node;
-        // Ignore a node that rejoined under the same id, because it has no journal of this command.
+        // Ignore the report if the node was removed and has rejoined under the same id. The new
+        // node has no record of this command, so it cannot know the result.
         let lost = doubt.gone.contains(&ended.record.node);
         if lost || !doubt.commands.iter().any(is_reported) {
             return ApplyResult::Done;

@@ -1,4 +1,5 @@
-//! Checks a finishing job against its saved plan and against the unconfirmed changes.
+//! Checks a finishing job's configuration change. The change must match the saved dry run that the
+//! job applies, if any, and must not overlap a change that awaits confirmation.
 
 use super::config_change::StagedStateChanges;
 use crate::live_job::Job;
@@ -13,7 +14,8 @@ use tiebeam_proto::record::{Change, Mode};
 use tiebeam_proto::{Kind, Outcome};
 
 impl State {
-    /// Returns the result that replaces `plan` if the job's change must not be made.
+    /// Checks whether the job's configuration change must be rejected. If so, returns the
+    /// unsuccessful result that replaces the proposed result `plan`.
     pub(super) fn failure_from_change_checks(
         &self,
         job: &Job,
@@ -30,7 +32,8 @@ impl State {
                 (Outcome::Declined, cannot_revert_message(what))
             }
             Outcome::Ok => self.reason_to_reject_change(job, plan, pending)?,
-            // The same call ended ok in its dry run.
+            // If the job applies a saved plan, report its failure as a conflict. The same call
+            // succeeded in the dry run that made the plan, so something has changed since.
             Outcome::Failed | Outcome::Declined => {
                 let why = plan.error.as_deref().unwrap_or_default();
                 (Outcome::Conflict, job.plan_to_apply()?.stale_plan_message(why))
@@ -73,8 +76,10 @@ impl State {
         ))
     }
 
-    /// Describes the first unconfirmed change that a job overlaps, other than `resolved`. A job
-    /// without changes counts by its writes, because a revert would undo what it has asked for.
+    /// Returns an error message if the job touches a path of a change that awaits confirmation.
+    /// `resolved` names the change that this job confirms or reverts, which is exempt. If the job's
+    /// diff is empty, the paths that it wrote are checked instead, because a later revert would
+    /// undo the values that the job requested.
     fn describe_overlap_with_unconfirmed(
         &self,
         writes: &[PlannedStateWrite],
@@ -100,8 +105,8 @@ impl State {
         })
     }
 
-    /// Saves the plan of a dry run, or starts the countdown of a change. Call it for a job that
-    /// ends ok, before its writes are committed.
+    /// Saves the plan of a dry run. For a real run with `confirm_within_s`, starts the countdown to
+    /// the automatic revert. Call this for a successful job, before its writes are committed.
     pub(super) fn save_plan_or_arm_revert(
         &mut self,
         job: &mut Job,

@@ -13,8 +13,8 @@ use crate::replicated_state::{ReadJobRetentionCheckpoint, State};
 /// The interval between retention checkpoints in cluster time, while there are few read-only jobs.
 const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
 
-/// While there are many read-only jobs, a retention checkpoint is added every `reads_keep_count /
-/// MARKS_PER_KEEP_COUNT` such jobs.
+/// If read-only jobs are frequent, a retention checkpoint is added each time this fraction (1/16)
+/// of the setting `reads_keep_count` has been archived.
 const MARKS_PER_KEEP_COUNT: u64 = 16;
 
 /// The minimum number of read-only jobs between two count-based retention checkpoints. The settings

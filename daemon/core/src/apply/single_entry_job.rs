@@ -1,4 +1,5 @@
-//! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
+//! Applies a job whose submission and result arrive in a single log entry. The job either ends in
+//! that entry, is queued because its locks are taken, is declined, or is rejected as stale.
 
 use super::ApplyContext;
 use super::config_change::StagedStateChanges;
@@ -77,8 +78,9 @@ impl State {
             .map_err(|violation| violation.to_string())
     }
 
-    /// Returns the result for a submission that must not create a job: its request id is known or
-    /// expired, its plan cannot be used, or there are too many live jobs.
+    /// Checks whether a submission may create a job, and returns `None` if so. Otherwise returns
+    /// the response for the proposer: the request id is already used or expired, the saved dry-run
+    /// plan cannot be applied, or there are too many live jobs.
     pub(super) fn check_job_admission(&self, submission: &JobSubmission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {

@@ -17,7 +17,8 @@ use tiebeam_core::database_failover::WalPosition;
 
 /// With less free disk space, the primary is read-only.
 pub const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The agent does not act on an older spec, because the daemon is gone or hangs.
+/// The maximum age of the desired state (spec) on which the agent still acts. An older spec means
+/// that the daemon has exited or hangs.
 const SPEC_AGE_MAX_MS: u64 = 5_000;
 /// A primary that cannot acknowledge commits stops after this long without a master.
 const FENCE_AFTER_MS: u64 = 10_000;
@@ -35,15 +36,18 @@ fn retry_delay_ms(failures: u32) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresDataMetadata {
-    /// The log index at which the data's history began.
+    /// Identifies the lineage of the data directory, usually by the raft log index at which the
+    /// lineage began. Data of another lineage than the database's is obsolete.
     pub base: u64,
-    /// The member that kept this data current. 0 if the data was found to be stale.
+    /// The raft id that this node had while it kept the data up to date. The data is trusted only
+    /// while the node still has that id. 0 if the data was found to be stale.
     pub raft_id: u64,
     /// The highest epoch seen.
     pub epoch: u32,
     /// The highest timeline that the data has reached.
     pub timeline: u32,
-    /// The last epoch in which the instance reported, and the member that it reported as.
+    /// The last election epoch in which the instance reported its WAL position, and the node's raft
+    /// id at that time.
     pub reported: (u32, u64),
     pub promoted_epoch: u32,
     /// Whether the server has been promoted since its last start.
@@ -54,7 +58,7 @@ pub struct PostgresDataMetadata {
     /// Whether a rewind or the replacement of the data directory began and did not end.
     pub is_incomplete: bool,
     pub has_superuser_password: bool,
-    /// The number of the last requested restart for which the server has stopped.
+    /// The sequence number of the last restart request that the server has obeyed by stopping.
     pub restart: u64,
 }
 
@@ -66,7 +70,8 @@ pub struct PostgresAgentStateMachine {
     pub needs_primary_check: bool,
     in_epoch: PostgresAgentEpochState,
     report: Option<WalPosition>,
-    /// Whether the server runs, or should run, as far as the agent's own actions go.
+    /// Whether the agent expects the server to be running. If the server is found stopped while
+    /// this is set, it has crashed.
     expects_server: bool,
     /// The number of crashes and failed actions since the instance last worked.
     failures: u32,
@@ -81,7 +86,7 @@ pub struct PostgresAgentStateMachine {
     idle_since: Option<(WalPosition, u64)>,
 }
 
-/// The agent's memory of one epoch.
+/// The agent's in-memory state for the current election epoch. It is reset when the epoch changes.
 #[derive(Clone, Debug, Default)]
 struct PostgresAgentEpochState {
     epoch: u32,
@@ -89,7 +94,8 @@ struct PostgresAgentEpochState {
     has_opened: bool,
     /// The version of the list of synchronous standbys that PostgreSQL has put into force.
     effective_generation: Option<u64>,
-    /// The position that one of these standbys must flush.
+    /// The WAL position that a synchronous standby must flush before the primary confirms the list
+    /// of standbys.
     confirm_lsn: Option<u64>,
     confirmed: Option<u64>,
     needs_rewind: bool,
@@ -99,7 +105,8 @@ struct PostgresAgentEpochState {
     copy_retry_at_ms: u64,
     /// Whether the instance was rebuilt, and has not streamed since.
     is_rebuild_unproven: bool,
-    /// The primary's position that data of another member must reach to be trusted.
+    /// The primary's WAL position that this standby must replay before its possibly stale data is
+    /// trusted again.
     catch_up_lsn: Option<u64>,
     /// The last value of the replay's progress, and since when it has been unchanged.
     stalled_since: Option<(u64, u64)>,
@@ -182,12 +189,15 @@ impl PostgresAgentStateMachine {
         self.in_epoch.has_opened |= seen.settings.is_open && !seen.is_stopped();
     }
 
-    /// A standby whose primary lacks the WAL that it needs also streams, for a moment at each try.
+    /// Whether the standby has streamed without interruption for a while. A single poll is not
+    /// enough, because a standby also streams briefly on each attempt to fetch WAL that its primary
+    /// no longer has.
     fn streams_steadily(&self, seen: &PostgresAgentObservation) -> bool {
         self.streaming_since_ms.is_some_and(|since_ms| seen.now_ms - since_ms >= STEADY_STREAM_MS)
     }
 
-    /// Delays the next rewind or rebuild. The instance has not failed, and can still report.
+    /// Delays the next attempt to rewind or rebuild. The instance does not count as failed, and can
+    /// still take part in an election.
     pub fn record_resync_failure(&mut self, now_ms: u64) {
         self.in_epoch.copy_retry_at_ms = now_ms + retry_delay_ms(self.in_epoch.copy_failures);
         self.in_epoch.copy_failures += 1;
@@ -235,7 +245,8 @@ impl PostgresAgentStateMachine {
             return self.stop(spec, seen);
         }
         self.stop_requested_ms = None;
-        // The next start takes the higher limits from the control file.
+        // PostgreSQL pauses replay if the primary has raised a limit such as `max_connections`.
+        // Stop the standby, because its next start reads the higher limits from the control file.
         if seen.last_poll_result().is_some_and(|poll| poll.is_replay_paused)
             && !self.may_have_been_promoted(seen)
         {
@@ -271,8 +282,8 @@ impl PostgresAgentStateMachine {
         PostgresAgentAction::InstallSeed
     }
 
-    /// A requested restart waits for the end of an election. A deposed primary stops in immediate
-    /// mode instead.
+    /// Whether the server must stop now for a requested restart. This is false during an election.
+    /// It is also false for a deposed primary, which is stopped in immediate mode instead.
     fn is_restart_due(&self, spec: &PostgresInstanceSpec, seen: &PostgresAgentObservation) -> bool {
         let Some(primary) = spec.failover.primary else { return false };
         self.metadata.restart != spec.failover.restart_count(spec.node)
@@ -285,7 +296,8 @@ impl PostgresAgentStateMachine {
         let metadata = &mut self.metadata;
         let is_last = state.last == spec.node;
         if is_last && metadata.reported == (state.won_epoch, spec.raft_id) {
-            // The winner's data defines the base.
+            // This instance won the election with its current data, so that data belongs to the
+            // database's current lineage (`base`).
             if metadata.base != state.base {
                 metadata.base = state.base;
                 metadata.epoch = state.won_epoch;
@@ -294,7 +306,8 @@ impl PostgresAgentStateMachine {
                 metadata.raft_id = spec.raft_id;
             }
         } else if is_last && metadata.reported.0 < state.won_epoch {
-            // This directory is older than the report with which the node won.
+            // This data directory is older than the one with which the node won the election. Mark
+            // the data as stale.
             metadata.raft_id = 0;
         }
         if metadata.base == state.base {
@@ -350,8 +363,9 @@ impl PostgresAgentStateMachine {
         Some(PostgresAgentAction::Start(settings))
     }
 
-    /// Records that a rewind failed before it changed anything, so the data can still report. After
-    /// a second such failure the instance is rebuilt, which keeps the data until the copy is done.
+    /// Records that `pg_rewind` failed before it changed any data, so the instance can still take
+    /// part in an election. After a second such failure, the instance is rebuilt from a base
+    /// backup. The old data is kept until that copy is complete.
     pub fn record_early_rewind_failure(&mut self) {
         self.metadata.is_incomplete = false;
         self.in_epoch.needs_rebuild = self.in_epoch.has_rewind_failed;

@@ -9,19 +9,22 @@ use tiebeam_core::database_failover::WalPosition;
 pub struct ReplicationUpstream {
     pub node: u32,
     pub epoch: u32,
-    /// Whether the standby connects under the name that the primary's commits wait for.
+    /// Whether the standby connects with the `application_name` that is listed in the primary's
+    /// `synchronous_standby_names`. That name contains the election epoch.
     pub uses_epoch_name: bool,
 }
 
 /// The standbys that a commit waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SynchronousStandbyNames {
-    /// A name that no standby has, so no commit is acknowledged.
+    /// `synchronous_standby_names` is set to a name that no standby uses, so no commit is
+    /// acknowledged.
     #[default]
     Unmatched,
     /// Commits do not wait.
     Off,
-    /// Commits wait for any one of these nodes under its name of this epoch.
+    /// Commits wait for any one of these nodes. A node counts only if its `application_name`
+    /// contains this election epoch.
     AnyOf { epoch: u32, nodes: BTreeSet<u32> },
 }
 
@@ -39,7 +42,7 @@ pub struct ReplicationSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectedStandby {
     pub node: u32,
-    /// The epoch in the standby's name, if it has one.
+    /// The election epoch in the standby's `application_name`, if the name contains one.
     pub epoch: Option<u32>,
     pub is_streaming: bool,
     /// Whether the standby can release a waiting commit.
@@ -54,15 +57,18 @@ pub struct PostgresPollResult {
     /// The replay position of a standby, or the flush position of a primary.
     pub position: WalPosition,
     pub received_lsn: u64,
-    /// Whether the agent's session shows the settings that were written last.
+    /// Whether the server has loaded the settings that the agent wrote last, as seen from the
+    /// agent's SQL session.
     pub has_loaded_settings: bool,
     /// Whether the startup process waits for more WAL.
     pub is_replay_idle: bool,
-    /// Whether replay has paused, as it does when the primary has higher limits.
+    /// Whether WAL replay is paused. PostgreSQL pauses it if a limit such as `max_connections` is
+    /// higher on the primary.
     pub is_replay_paused: bool,
     pub has_wal_receiver: bool,
     pub is_streaming: bool,
-    /// Whether `pg_wal` has the history file of a timeline above the position's.
+    /// Whether `pg_wal` has the history file of a timeline that is newer than the timeline of
+    /// `position`.
     pub has_newer_history: bool,
     pub standbys: Vec<ConnectedStandby>,
 }
@@ -78,7 +84,8 @@ pub enum PostgresServerState {
     Available(PostgresPollResult),
 }
 
-/// A primary that has left recovery, and has a checkpoint on its epoch's timeline.
+/// The result of a standby's check that its primary is ready. A ready primary has left recovery and
+/// has written a checkpoint on its new timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrimaryReadinessCheckResult {
     pub epoch: u32,
@@ -101,7 +108,8 @@ pub struct PostgresAgentObservation {
     /// The time at which the daemon last sent the spec.
     pub spec_received_ms: u64,
     pub has_data_directory: bool,
-    /// Whether the directory that a job created has not been moved into place yet.
+    /// Whether a job has prepared a new data directory (a seed) that the agent has not moved into
+    /// place yet.
     pub has_seed_directory: bool,
     pub server: PostgresServerState,
     /// The settings that were written last.
@@ -112,8 +120,8 @@ pub struct PostgresAgentObservation {
     /// Whether the server has stopped answering for too long.
     pub is_server_hung: bool,
     pub free_bytes: Option<u64>,
-    /// Whether the server was started with a higher limit than the configured one, because a
-    /// standby needs the limits of its last primary.
+    /// Whether the server was started with a limit such as `max_connections` above its configured
+    /// value. A standby needs limits at least as high as those of its last primary.
     pub has_raised_limits: bool,
 }
 
@@ -132,7 +140,8 @@ impl PostgresAgentObservation {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PostgresAgentAction {
-    /// Moves the directory that a job created into place, and sets any old data aside.
+    /// Moves a new data directory that a job has prepared into place. Any old data is kept in a
+    /// separate directory.
     InstallSeed,
     /// Starts the server as a standby.
     Start(ReplicationSettings),
@@ -149,8 +158,8 @@ pub enum PostgresAgentAction {
         from: u32,
         epoch: u32,
     },
-    /// Shuts the promoted server down cleanly, and starts it with the configured limits. This is
-    /// the only start as a primary.
+    /// Restarts a just promoted server cleanly, to lower limits such as `max_connections` to their
+    /// configured values. This is the only action that starts PostgreSQL as a primary.
     RestartWithLowerLimits,
     SetSuperuserPassword,
     /// Starts a checkpoint in the background.
@@ -166,9 +175,11 @@ pub enum PostgresAgentAction {
 /// The fate of the old data directory in a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OldDataDirectoryPolicy {
-    /// The data is of another history, and may hold the only copy of some commits.
+    /// Keeps the old data in a separate directory. That data belongs to an abandoned lineage, and
+    /// may hold the only copy of some commits.
     SetAside,
     RemoveAfterCopy,
-    /// No election needs the data, so it may make room for the copy.
+    /// Removes the old data before the copy if disk space is short. This is safe, because no
+    /// election needs that data.
     RemoveIfNoRoom,
 }

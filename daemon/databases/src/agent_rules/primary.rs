@@ -36,7 +36,8 @@ impl PostgresAgentStateMachine {
             if poll.in_recovery {
                 return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
             }
-            // Only a primary can lower the limits, and it has no clients before its first settings.
+            // Limits such as `max_connections` can be lowered only by a restart as the primary.
+            // Restart now, while the server is still read-only and serves no clients.
             let is_unconfigured = seen.settings == ReplicationSettings::default();
             if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
                 return Some(PostgresAgentAction::RestartWithLowerLimits);
@@ -46,8 +47,9 @@ impl PostgresAgentStateMachine {
         let has_won = self.metadata.reported == (epoch, spec.raft_id)
             && self.is_data_trusted(spec)
             && self.has_data(seen);
-        // A server is promoted once in an epoch. After a restart it may lack WAL that it had sent,
-        // and would then write other WAL at the same positions of the same timeline.
+        // Promote a server at most once per election epoch. After a restart, it may lack WAL that
+        // it has already sent to standbys. It would then write different WAL at the same positions
+        // of the same timeline.
         self.in_epoch.is_deposed |= was_promoted || !has_won;
         if self.in_epoch.is_deposed || seen.has_disk_failed {
             return None;
@@ -60,8 +62,8 @@ impl PostgresAgentStateMachine {
             self.in_epoch.is_deposed = true;
             return None;
         }
-        // The server still has a synchronous name that nobody matches, so it acknowledges nothing
-        // until `manage_primary` has set the names.
+        // `synchronous_standby_names` still matches no standby, so the promoted server acknowledges
+        // no commit until `manage_primary` sets the real names.
         self.metadata.promoted_epoch = epoch;
         self.metadata.is_promoted = true;
         self.metadata.was_stopped_by_job = false;
@@ -91,8 +93,9 @@ impl PostgresAgentStateMachine {
         if !poll.has_loaded_settings {
             return None;
         }
-        // Only the checkpointer switches waiting for standbys on, so a finished checkpoint proves
-        // that commits wait. The first checkpoint also makes the primary ready for `pg_rewind`.
+        // In PostgreSQL, the checkpointer process activates synchronous replication after a reload.
+        // A finished checkpoint therefore proves that commits wait for a standby. The first
+        // checkpoint also makes the primary ready for `pg_rewind`.
         let generation = state.generation;
         let needs_checkpoint = state.quorum.is_empty() && !state.synchronous.is_empty();
         match seen.checkpoint {
@@ -111,7 +114,8 @@ impl PostgresAgentStateMachine {
         None
     }
 
-    /// Whether a standby of the current generation has every commit that did not wait for one.
+    /// Whether one of the current synchronous standbys has flushed all WAL that was written before
+    /// commits began to wait for these standbys.
     fn have_standbys_flushed(
         &mut self,
         spec: &PostgresInstanceSpec,
@@ -128,8 +132,8 @@ impl PostgresAgentStateMachine {
         if others.iter().any(|standby| standby.is_synchronous) {
             return false;
         }
-        // The position is taken from the next poll, because one poll does not read the standbys
-        // and the position at the same instant.
+        // Take the WAL position that the standbys must flush from the next poll. Within one poll,
+        // the position and the standby list are not read at the same instant.
         if self.in_epoch.effective_generation != Some(state.generation) {
             self.in_epoch.effective_generation = Some(state.generation);
             self.in_epoch.confirm_lsn = None;

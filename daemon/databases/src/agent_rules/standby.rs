@@ -8,13 +8,17 @@ use super::observations_and_actions::{
 use crate::agent_protocol::PostgresInstanceSpec;
 use tiebeam_core::database_failover::{FailoverElectionRule, WalPosition};
 
-/// Replay can idle once with WAL left, so it must idle this long if it is behind the receiver.
+/// The time for which replay must stay idle before its position counts as final, if more WAL was
+/// received than replayed. Replay can appear idle briefly although WAL remains.
 const IDLE_CONFIRMATION_MS: u64 = 300;
-/// A standby that neither streams nor replays for this long, beside a ready primary, is rebuilt.
+/// A standby is rebuilt if it neither streams nor replays WAL for this long while its primary is
+/// ready.
 const STALL_TIMEOUT_MS: u64 = 30_000;
-/// The timeout for a copy that has never streamed. A second copy seldom helps.
+/// The stall timeout for a standby that has not streamed since it was rebuilt. It is long, because
+/// a second rebuild seldom helps.
 const FRESH_COPY_STALL_TIMEOUT_MS: u64 = 600_000;
-/// A check of the primary is repeated after this time, and is void after twice this time.
+/// The interval at which a standby checks that its primary is ready. A check's result expires after
+/// two intervals.
 const PRIMARY_CHECK_EVERY_MS: u64 = 2_000;
 
 fn standby_settings(upstream: ReplicationUpstream) -> ReplicationSettings {
@@ -22,8 +26,9 @@ fn standby_settings(upstream: ReplicationUpstream) -> ReplicationSettings {
 }
 
 impl PostgresAgentStateMachine {
-    /// Leaves the primary and replays all local WAL. Returns the position once it is final, and
-    /// until then the action that leads there, if any.
+    /// Disconnects the standby from its primary and replays all local WAL. Returns the final WAL
+    /// position once replay has ended. Until then, returns `Err` with the next action, or with
+    /// `None` to wait.
     pub(super) fn detach_and_finish_replay(
         &mut self,
         seen: &PostgresAgentObservation,
@@ -50,12 +55,14 @@ impl PostgresAgentStateMachine {
         if seen.now_ms - since_ms < wait_ms || !poll.is_replay_idle {
             return Err(None);
         }
-        // Promoted with such a file, the server would write a history that no standby can follow.
+        // Remove the history files of newer timelines. If the server were promoted with such a file
+        // in `pg_wal`, it would write a timeline history that no standby can follow.
         if poll.has_newer_history {
             return Err(Some(PostgresAgentAction::RemoveTimelinesAbove(poll.position.timeline)));
         }
         if poll.position.timeline < self.metadata.timeline {
-            // Somebody has put an older data directory back.
+            // The timeline has gone backwards, so the data directory was replaced by an older copy.
+            // Mark the data as stale.
             self.metadata.raft_id = 0;
         }
         Ok(poll.position)
@@ -100,7 +107,8 @@ impl PostgresAgentStateMachine {
                 uses_epoch_name,
             })
         };
-        // A fresh copy needs its primary's WAL to become consistent.
+        // Data that was just rewound or rebuilt becomes consistent only with WAL from the primary,
+        // so start the server connected to that primary.
         if seen.is_stopped() && self.metadata.copied_in_epoch == state.epoch {
             return self.start(upstream(false), seen);
         }
@@ -116,8 +124,9 @@ impl PostgresAgentStateMachine {
                 return self.copy_from_primary(spec, seen);
             }
         }
-        // A diverged standby reports its old position as flushed. So it takes the name that commits
-        // wait for only when its own replay is on the primary's timeline.
+        // A diverged standby reports its old WAL position as flushed, which could acknowledge
+        // commits that it lacks. The standby therefore uses its synchronous `application_name` only
+        // once its replay has reached the primary's timeline.
         let position = seen.last_poll_result()?.position;
         let is_on_timeline = position.timeline == state.epoch;
         if is_on_timeline && !self.is_data_trusted(spec) {
@@ -142,7 +151,8 @@ impl PostgresAgentStateMachine {
         }
     }
 
-    /// The last check of the primary, if it is recent. Asks the driver for a new one in time.
+    /// Returns the last check that found the primary ready, unless it has expired. Also sets
+    /// `needs_primary_check` when a new check is due.
     fn recent_primary_readiness(
         &mut self,
         spec: &PostgresInstanceSpec,
@@ -201,10 +211,12 @@ impl PostgresAgentStateMachine {
         seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
-        // An instance that needs a rewind runs on until the primary is ready, so that it can report
-        // at once if that primary fails.
+        // An instance that needs `pg_rewind` keeps running until the primary is ready. If that
+        // primary fails first, the instance can report its WAL position for the next election at
+        // once.
         let is_primary_ready = self.recent_primary_readiness(spec, seen).is_some();
-        // The server stops before a rebuild, or it could confirm a commit that the copy lacks.
+        // Stop the server before a rebuild. Otherwise it could acknowledge a commit that the new
+        // base backup lacks.
         if !seen.is_stopped() && (is_primary_ready || self.in_epoch.needs_rebuild) {
             return Some(PostgresAgentAction::StopFast);
         }

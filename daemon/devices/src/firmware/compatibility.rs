@@ -143,8 +143,8 @@ impl FirmwareMatchPatterns {
             && !matches_any_text(theirs, own)
     }
 
-    /// Whether two images share a software id but list different machine models. An iDRAC needs
-    /// both images in that case.
+    /// Whether two images share a software id but list different machine models. Both images must
+    /// then be kept, because Dell's iDRAC uses one software id across models.
     pub fn shares_id_across_models(&self, other: &FirmwareMatchPatterns) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.has_disjoint_models(other)
     }

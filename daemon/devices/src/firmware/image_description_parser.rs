@@ -108,7 +108,8 @@ fn convert_hpe_fas_metadata(given: &Value) -> Value {
         "order": filled("semanticFirmwareVersion"),
         "tags": given["tags"],
         "fits": {
-            // The packages say "intel" where BMCs say "Intel Corporation".
+            // Match the maker by prefix, because HPE's metadata says "intel" where a BMC reports
+            // "Intel Corporation".
             "makers": filled("manufacturer").map(|maker| format!("{maker}*")),
             "models": given["models"],
             "ids": first(&["softwareIds", "softwareIDs", "softwareId", "softwareID"]),

@@ -2,8 +2,9 @@
 //! the choice of an image for each component ([`image_selection`]), and the outcome of an update
 //! ([`flash_outcome`]).
 //!
-//! [`image_metadata`] parses the image descriptions in a package, and [`version_ordering`] orders
-//! versions. [`image_store_protocol`] defines the requests to the nodes' image stores.
+//! [`image_description_parser`] parses the image descriptions in a package, and
+//! [`version_ordering`] orders versions. [`image_store_protocol`] defines the requests to the
+//! nodes' image stores.
 
 pub mod bmc_inventory;
 pub mod bmc_task;

@@ -58,7 +58,7 @@ impl From<RpcError> for ApiHttpError {
     }
 }
 
-/// Whether a path is below [`PREFIX`].
+/// Whether a path is below [`PREFIX`], or is `/api/v2/reboot`.
 pub fn is_api_path(path: &str) -> bool {
     path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         || path.strip_prefix(V2_PREFIX) == Some("/reboot")

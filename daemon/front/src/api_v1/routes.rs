@@ -89,7 +89,8 @@ const TASKS: &str =
 const POST_PARAMETERS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
-/// The optional query parameters. Each route accepts the first few entries of this list.
+/// The optional query parameters. The order matters, because `Route::optional_params` gives each
+/// route a prefix of this list.
 const PARAMETERS: [(&str, &str); 9] = [
     ("format", "json, text or html; wins over Accept"),
     ("sort", "a column; descending behind a `-`"),

@@ -22,8 +22,8 @@ use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
 use zeroize::Zeroizing;
 
 const KEY_HEADER: &str = "tiebeam-key";
-/// The minimum length of a session key. A shorter key could be guessed from its hash in the session
-/// token.
+/// The minimum length of the key that the console page sends with its session token. The token
+/// contains a hash of the key, from which a shorter key could be found by brute force.
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]
@@ -43,7 +43,8 @@ fn session_token_from_cookie(
     service: &dyn DaemonApiService,
 ) -> Option<Zeroizing<String>> {
     let name = service.console_cookie_name()?;
-    // Other programs of the host set cookies too, and not all of those are ASCII.
+    // Split the header as bytes. Other web applications on this host set cookies too, and those may
+    // not be ASCII.
     let pairs =
         headers.get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|byte| *byte == b';'));
     let mut pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));

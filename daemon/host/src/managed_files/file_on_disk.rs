@@ -1,4 +1,5 @@
-//! Reads and replaces a managed file. A link in its place is never followed.
+//! Reads and replaces a file that a template manages. A symbolic link at the file's path is never
+//! followed.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -10,7 +11,8 @@ use tiebeamd_store::durable_file::sync_folder_io;
 
 const READ_BYTES_MAX: u64 = 64 << 20;
 
-/// Two versions of a file are the same if these facts are equal.
+/// A file's content hash, owner and mode. Two versions of a file count as equal if all of these
+/// match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileHashAndPermissions {
     pub sha256: String,
@@ -55,12 +57,13 @@ pub(super) fn read_file(path: &Path) -> io::Result<Option<FileOnDisk>> {
     Ok(Some(FileOnDisk { content, facts }))
 }
 
-/// The name is hidden and has an ending of its own, so that `include *.conf` does not match it.
+/// The temporary path at which a file's new version is written. The name starts with a dot and has
+/// its own suffix, so that a service's `include *.conf` does not match it.
 pub(super) fn staged_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{}.tiebeam-new", path.file_name().unwrap_or_default().display()))
 }
 
-/// Writes the next version durably beside the file.
+/// Writes and syncs the file's new version at its temporary path, in the same directory.
 pub(super) fn stage_file(
     path: &Path,
     content: &[u8],

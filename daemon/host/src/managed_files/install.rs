@@ -1,7 +1,8 @@
 //! Compares, installs and restores the files of one template.
 //!
-//! The record changes before the files do. So after a crash at any point, each file is whole, is
-//! known as this node's own, and can be taken back.
+//! The node's record of the installed versions is written before any file changes. After a crash at
+//! any point, each file is therefore complete, is recognized as written by this node, and can be
+//! restored.
 
 use super::TemplateStepRequest;
 use super::file_on_disk::{self, FileOnDisk, rename_staged_file, stage_file, staged_path};
@@ -38,7 +39,8 @@ fn is_up_to_date(file: &RenderedFile, old: Option<&FileOnDisk>) -> bool {
     old.is_some_and(|old| old.facts == file.facts)
 }
 
-/// A file with a secret is never readable by others, so the modes decide what may be shown.
+/// Describes the change of one file as a unified diff. The diff is omitted unless both versions are
+/// world-readable, because any other file may contain a secret.
 fn describe_change(file: &RenderedFile, old: Option<&FileOnDisk>) -> String {
     let path = file.path.to_string_lossy();
     let mut versions = old.map(|old| &old.facts).into_iter().chain([&file.facts]);
@@ -70,7 +72,8 @@ impl<'a> ManagedFileInstaller<'a> {
         self.folder.write(&self.record).map_err(prefix_error_with_path(&self.request.record_folder))
     }
 
-    /// Says how somebody else's file stands in the way.
+    /// The reason not to overwrite the file on disk, if it was created or edited outside of this
+    /// template.
     fn overwrite_conflict(
         &self,
         file: &RenderedFile,
@@ -133,7 +136,8 @@ impl<'a> ManagedFileInstaller<'a> {
         kept.map_err(|error| error.source)
     }
 
-    /// Notes how to go back. After an interrupted installation, that is to the files before it.
+    /// Saves the current files and an undo record, before any file is replaced. If an earlier
+    /// installation was interrupted, the undo record keeps the files from before that installation.
     fn record_undo_state(
         &mut self,
         files: &[RenderedFile],
@@ -208,7 +212,8 @@ impl<'a> ManagedFileInstaller<'a> {
         self.record.is_reload_due = false;
         self.save_record()?;
         crash_point("render.finished");
-        // A killed process may have installed the files for this job, and left no report.
+        // Report a change whenever the undo record belongs to this job. An earlier run for the same
+        // job may have installed the files and been killed before it could report.
         report.is_changed = self.was_installed_by_job();
         Ok(report)
     }

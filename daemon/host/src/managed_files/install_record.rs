@@ -12,29 +12,33 @@ use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 pub const FOLDER: &str = "templates";
 const RECORD_FILE: &str = "record.json";
 
-/// The versions of each file that are no drift. `None` stands for an absent file.
+/// For each managed file, the versions that this node expects on disk. Any other version counts as
+/// drift. `None` stands for an absent file.
 pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<FileHashAndPermissions>>>;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct TemplateInstallRecord {
     pub own: OwnVersions,
-    /// Whether the service may run on other files than those on the disk. It is set before the
-    /// first rename, so a reload follows even after a power cut.
+    /// Whether the service needs a reload, because it may have loaded other versions than those on
+    /// disk. The flag is saved before the first file is replaced, so the reload happens even after
+    /// a power cut.
     pub is_reload_due: bool,
     pub undo: Option<TemplateUndoRecord>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct TemplateUndoRecord {
-    /// The job whose installation this takes back.
+    /// The id of the job whose installation this record can undo.
     pub job: String,
-    /// The files before it. The folder has their contents under their SHA-256.
+    /// The version of each file before the installation, or `None` if it did not exist. The
+    /// template's folder stores each old content in a file named after its SHA-256.
     pub files: BTreeMap<PathBuf, Option<FileHashAndPermissions>>,
     pub own: OwnVersions,
 }
 
-/// Only one process at a time has a template's folder.
+/// The folder with a template's record and previous file contents, exclusively locked until this
+/// value is dropped.
 pub struct LockedTemplateFolder {
     path: PathBuf,
     _lock: File,
@@ -50,7 +54,8 @@ impl LockedTemplateFolder {
         Ok(LockedTemplateFolder { path: path.to_owned(), _lock: lock })
     }
 
-    /// Returns `None` if there is no such folder, or while a step of a rollout has it.
+    /// Locks the folder without waiting. Returns `None` if it does not exist, or if a rollout step
+    /// holds the lock.
     pub fn try_lock(path: &Path) -> Option<LockedTemplateFolder> {
         let lock = File::open(path).ok().filter(|lock| lock.try_lock().is_ok())?;
         Some(LockedTemplateFolder { path: path.to_owned(), _lock: lock })
@@ -65,7 +70,7 @@ impl LockedTemplateFolder {
         }
     }
 
-    /// Also removes the old contents that the record no longer names.
+    /// Writes the record, and deletes the saved file contents that it no longer refers to.
     pub(super) fn write(&self, record: &TemplateInstallRecord) -> io::Result<()> {
         self.write_file(RECORD_FILE, &serde_json::to_vec(record)?)?;
         let kept = record.undo.iter().flat_map(|undo| undo.files.values().flatten());

@@ -1,7 +1,9 @@
 //! `tiebeamd render`: one step of a template's rollout on this node.
 //!
-//! It is a command like any other, and so outlives the daemon. It reads a [`TemplateStepRequest`] from
-//! standard input, and writes its report into a file. Its output is that of the site's commands.
+//! The daemon runs this subcommand as a supervised OS command, so the step survives a restart of
+//! the daemon. The process reads its request from standard input, and writes its report to a file.
+//! Its standard output carries the output of the template's `check`, `reload` and `verify`
+//! commands.
 
 mod file_on_disk;
 mod install;
@@ -24,7 +26,8 @@ pub const SUBCOMMAND: &str = "render";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ManagedFileSpec {
-    /// The daemon has checked it against `files.allow`.
+    /// The file's destination. The daemon has already checked this path against the node setting
+    /// `files.allow`.
     pub path: PathBuf,
     pub text: String,
     pub uid: u32,
@@ -32,7 +35,7 @@ pub struct ManagedFileSpec {
     pub mode: Option<u32>,
 }
 
-/// It has secrets in clear.
+/// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
 #[derive(Serialize, Deserialize)]
 pub struct TemplateStepRequest {
     pub job: String,
@@ -40,7 +43,8 @@ pub struct TemplateStepRequest {
     pub force: bool,
     pub files: Vec<ManagedFileSpec>,
     pub values: Value,
-    /// The same values with other ones in place of the secrets.
+    /// A copy of `values` with placeholders for the secrets. A file contains a secret if it renders
+    /// differently with this copy.
     pub masked_values: Value,
     pub check: Option<TemplateHookCommand>,
     pub reload: Option<TemplateHookCommand>,

@@ -1,4 +1,5 @@
-//! Renders the texts of a template. An error names its line and kind, and never a value.
+//! Renders a template's files with MiniJinja. An error message has only the line number and the
+//! error's kind, because values may be secret.
 
 use super::file_on_disk::FileHashAndPermissions;
 use super::{ManagedFileSpec, TemplateStepRequest};
@@ -28,7 +29,8 @@ fn render_text(text: &str, values: &Value) -> Result<String, String> {
     environment.set_syntax(syntax.map_err(describe)?);
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_fuel(Some(INSTRUCTIONS_MAX));
-    // A template without a name is not escaped.
+    // `render_str` does no HTML escaping, because MiniJinja selects escaping by file name and this
+    // template has none.
     let content = environment.render_str(text, Serde(values)).map_err(describe)?;
     match content.len() {
         0..=FILE_BYTES_MAX => Ok(content),
@@ -51,14 +53,16 @@ fn render_file(
     Ok(RenderedFile { path: file.path.clone(), content, facts })
 }
 
-/// The memory that this process has reserved so far, most of it for its allocator.
+/// The size of this process's data segment (`VmData`) in bytes, which `RLIMIT_DATA` limits. Most of
+/// it is reserved by the allocator.
 fn data_segment_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmData:"))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-/// The limit of memory ends with the rendering, because the site's commands would inherit it.
+/// Renders all files under a memory limit. The limit is lifted afterwards, because the template's
+/// `check`, `reload` and `verify` commands would inherit it.
 pub(super) fn render_files(request: &TemplateStepRequest) -> Result<Vec<RenderedFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
     if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {

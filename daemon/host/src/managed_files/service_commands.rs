@@ -1,4 +1,5 @@
-//! Runs a template's `check`, `reload` and `verify`, and tests that the node is not cut off.
+//! Runs a template's `check`, `reload` and `verify` commands, and checks that the node can still
+//! reach the other nodes afterwards.
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -16,7 +17,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const STAGED: &str = "{staged}";
 
-/// A command that the node's settings allow.
+/// A template's `check`, `reload` or `verify` command, already authorized by the node's exec
+/// policy.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TemplateHookCommand {
     pub program: PathBuf,
@@ -32,7 +34,8 @@ impl TemplateHookCommand {
         self.argv.iter().any(|word| word.contains(STAGED))
     }
 
-    /// `name` is the template's key for this command.
+    /// Runs the command with a timeout, replacing `{staged}` in its arguments with the path
+    /// `staged`. `name` is `check`, `reload` or `verify`, for use in messages.
     pub(super) fn run(&self, name: &str, staged: &Path) -> Result<(), String> {
         println!("{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
         let mut argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
@@ -44,7 +47,8 @@ impl TemplateHookCommand {
             .process_group(0);
         command.env_clear().env("PATH", &self.search).env("LANG", "C.UTF-8");
         if let Some((uid, gid)) = self.account {
-            // The program needs the right to the pipe to open `/dev/stderr`.
+            // Give the user ownership of the output pipe. Otherwise the program could not open
+            // `/dev/stderr`.
             let _ = std::os::unix::fs::fchown(std::io::stdout(), Some(uid), None);
             command.uid(uid).gid(gid);
         }
@@ -65,7 +69,8 @@ impl TemplateHookCommand {
     }
 }
 
-/// The other voters. With `needed` of them, this node is part of a majority or reaches one.
+/// The addresses of the other voters, and the number of them that this node must reach after an
+/// installation. A voter needs enough to form a majority, and a learner needs one.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct PeerReachabilityCheck {
     pub addresses: Vec<String>,
@@ -78,7 +83,8 @@ fn accepts_connection(address: &str) -> bool {
 }
 
 impl PeerReachabilityCheck {
-    /// Opens new connections, because a firewall usually lets the established ones pass.
+    /// Fails unless enough voters accept a TCP connection in time. The check opens new connections,
+    /// because a faulty firewall rule usually still lets established ones pass.
     pub(super) fn check(&self) -> Result<(), String> {
         let deadline = Instant::now() + REACH_TIMEOUT;
         let (sender, receiver) = mpsc::channel();

@@ -82,7 +82,8 @@ pub(crate) async fn check_quorum_without_node(run: &Run, node: u32) -> Result<()
     check_online_majority(run, &remaining).await
 }
 
-/// Declines unless a majority of the other voters has every file of the buckets.
+/// Declines the removal of `node` unless a majority of the other voters has a copy of every bucket
+/// file.
 pub(crate) async fn check_bucket_copies_remain(run: &Run, node: u32) -> Result<(), JobError> {
     if run.state().files.is_empty() {
         return Ok(());

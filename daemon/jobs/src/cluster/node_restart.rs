@@ -106,8 +106,10 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
     Ok(runs)
 }
 
-/// PostgreSQL outlives the daemon. But until the daemon is back, load balancers cannot find its
-/// primary, and a lost standby would block its commits.
+/// The databases whose primaries must leave `node` before its daemon restarts, or `None` with
+/// `switchover: false`. PostgreSQL keeps running without the daemon. However, load balancers cannot
+/// find the primary until the daemon is back, and losing a standby in that time would block
+/// commits.
 fn databases_to_switch_over(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
     let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };

@@ -73,7 +73,8 @@ pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Con
     }
 }
 
-/// The configuration as plain values for a rollback, with digests in the place of secrets.
+/// The configuration at a revision, with each secret replaced by an ordinary value that holds its
+/// hash. Used for rollbacks.
 pub(crate) fn redacted_config_at_revision(
     run: &Run,
     revision: Option<u64>,

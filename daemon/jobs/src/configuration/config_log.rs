@@ -127,7 +127,9 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     Ok(json!(lines))
 }
 
-/// The part of a revision that a permit's holder sees. A reason may tell of the other paths.
+/// Reduces a job's record to its changes at or below `at`, for a caller whose permit covers only
+/// some paths. If any change is dropped, the job's reason is dropped too, because it may describe
+/// other paths.
 fn restrict_record_to_path(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
     let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
     if *changes != *record.change {

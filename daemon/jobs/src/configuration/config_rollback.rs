@@ -1,6 +1,6 @@
 //! `config_rollback`: creates a new revision with the content of an old one.
 //!
-//! Users, rights and secrets are not restored exactly as they were. See [`rollback`].
+//! Users, rights and secrets are not restored exactly as they were. See `rollback_rules`.
 
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;

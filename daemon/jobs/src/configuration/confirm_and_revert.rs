@@ -12,7 +12,8 @@ use tiebeam_core::unconfirmed_changes::{
 };
 use tiebeam_core::{ConfigPath, feature_level};
 
-/// Every user may call these jobs, because a change may have taken its own user's rights away.
+/// The declaration that `config_confirm` and `config_revert` share. Every user may call them,
+/// because the unconfirmed change may have removed the rights of the user who made it.
 const DECLARATION: JobDeclaration = JobDeclaration {
     group: "configuration",
     params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],
@@ -54,7 +55,8 @@ fn job_id(params: &Params) -> &str {
     params.get("job_id").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Ends the countdown. Apply takes only the first of two jobs that do this for one change.
+/// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic
+/// revert. If two jobs do this for the same change, the state machine accepts only the first.
 fn end_confirmation_countdown(run: &Run) -> Result<UnconfirmedChange, JobError> {
     let state = run.state();
     let id = job_id(run.params());
@@ -83,8 +85,9 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
     Ok(json!(run.config_changes()))
 }
 
-/// Whether the path is as the change left it. A removed path whose parent is gone is not, because
-/// restoring it would create a fragment of that parent.
+/// Whether the config path still has the value that the unconfirmed change wrote. Returns false if
+/// the path's parent has since been deleted, because restoring the path would recreate only a
+/// fragment of that parent.
 fn is_unmodified_since_change(run: &Run, at: &ConfigPath, changed: &UnconfirmedConfigPath) -> bool {
     run.last_change_revision(at);
     let config = &run.state().config;

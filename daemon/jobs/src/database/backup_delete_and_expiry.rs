@@ -74,7 +74,8 @@ pub(crate) static CHANGE_EXPIRATION: Job = Job {
     run: |run| Box::pin(async move { run_store_plan(&run, plan_expiration(&run)).await }),
 };
 
-/// The requests that a job has decided on, each with its remote volume.
+/// The backup store operations that a job will run, each with the name of its remote volume, and
+/// the node that runs them.
 #[derive(Serialize, Deserialize)]
 struct BackupStorePlan {
     node: u32,
@@ -95,7 +96,9 @@ async fn run_store_plan(
     Ok(Value::Null)
 }
 
-/// Declines the deletion of `chosen`, which are of one archive, unless that leaves it whole.
+/// Declines deleting the backups in `chosen`, which belong to one WAL archive, if a remaining
+/// backup depends on one of them. Also declines if an archive that is in use would have no usable
+/// backup left.
 fn check_backups_deletable(
     run: &Run,
     volume: &RemoteVolumeBackups,

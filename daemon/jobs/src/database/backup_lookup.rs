@@ -1,4 +1,5 @@
-//! Finds backups on the remote volumes, and names them as ConfD does.
+//! Finds backups on the remote volumes, and formats their ids and paths like the legacy ConfD
+//! daemon.
 
 use crate::backup_stores::{can_hold_backups, list_stored_backups, remote_volumes};
 use crate::data_volumes::is_online;
@@ -59,7 +60,8 @@ pub(super) async fn list_backups_on_volume(
     Ok(RemoteVolumeBackups { name, id, listing })
 }
 
-/// Lists all volumes. One that cannot be read is a warning, unless it is `needed` or the only one.
+/// Lists the backups on all remote volumes. An unreadable volume causes only a warning, unless it
+/// is the volume named in `needed` or the only volume.
 pub(super) async fn list_backups_per_volume(
     run: &Run,
     node: u32,
@@ -89,7 +91,8 @@ pub(super) fn all_backups(
     volumes.iter().flat_map(|own| own.listing.backups.iter().map(move |backup| (own, backup)))
 }
 
-/// Parses the JSON in the last line of a command's output. Its warnings become the job's.
+/// Parses the JSON in the last line of a command's output. Lines that start with `warning: ` are
+/// added to the job's warnings.
 pub(super) fn parse_command_output<T: DeserializeOwned>(
     run: &Run,
     output: &str,
@@ -102,7 +105,8 @@ pub(super) fn parse_command_output<T: DeserializeOwned>(
         .map_err(|error| JobError::Failed(format!("the command's result cannot be read: {error}")))
 }
 
-/// The backup with this id. Its volume's number may differ, as it does in another cluster.
+/// Finds the backup with this id. The volume number in the id is only a preference, because another
+/// cluster may know the same volume under another number.
 pub(super) fn find_backup<'a>(
     volumes: &'a [RemoteVolumeBackups],
     id: &str,

@@ -29,10 +29,12 @@ pub(super) const EXPIRE: Param = Param::optional(
 /// Each unit of a duration, in seconds.
 const UNITS: [(char, i64); 5] =
     [('m', 30 * 86_400), ('w', 7 * 86_400), ('d', 86_400), ('h', 3_600), ('s', 1)];
-/// A bare number from this one on is a time, as in ConfD's older scripts. It is in 2001.
+/// The smallest number without a unit that is read as a Unix time instead of a duration in seconds.
+/// It is a date in 2001. Older scripts for the legacy ConfD daemon pass such times.
 const UNIX_TIME_MIN_S: i64 = 1_000_000_000;
 
-/// The defaults for a job that changes a database's backups. Two of them never run together.
+/// The declaration defaults for a job that changes a database's backups. A lock allows one such job
+/// per database at a time.
 pub(super) const ACT: JobDeclaration = JobDeclaration {
     locks: |_, params| vec![backups_lock(database_name(params))],
     since_level: feature_level::BACKUPS,
@@ -75,7 +77,8 @@ fn parse_duration_s(text: &str) -> Option<i64> {
     Some(total_s)
 }
 
-/// The time at which a backup expires by the parameter `field`, or `None` for never.
+/// Parses the parameter `field`, a duration or a time, into the Unix time at which a backup
+/// expires. Returns `None` if the backup never expires.
 pub(super) fn parse_expiry_s(
     params: &Params,
     field: &str,
@@ -89,7 +92,8 @@ pub(super) fn parse_expiry_s(
         Time::parse(text).or_else(|| Time::parse(&format!("{}Z", text.replace(' ', "T"))));
     let unix_time = text.parse().ok().filter(|seconds| *seconds >= UNIX_TIME_MIN_S);
     let after_duration = || match parse_duration_s(text)? {
-        // A duration of zero would remove the backup at the next one, which nobody means.
+        // Reject a duration of zero as a likely mistake. The backup would expire immediately, and
+        // the next backup would delete it.
         0 => None,
         seconds => Some(now.0 / 1_000_000 + seconds),
     };

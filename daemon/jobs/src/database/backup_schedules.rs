@@ -1,5 +1,6 @@
-//! ConfD's jobs for backup schedules. Each is an ordinary schedule of `db_backup_start`, with the
-//! name `db:DATABASE:NAME`, which `schedule_add` cannot give.
+//! The jobs that manage backup schedules, compatible with the legacy ConfD daemon. A backup
+//! schedule is an ordinary schedule that runs `db_backup_start`. Its name is `db:DATABASE:NAME`, a
+//! form that `schedule_add` does not accept.
 
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME, database_name};
@@ -110,7 +111,7 @@ pub(super) fn backup_schedules(state: &State, database: &str) -> BTreeMap<String
     all_schedules(state).into_iter().filter_map(own).collect()
 }
 
-/// A schedule with the parameters of `db_backup_add_schedule`.
+/// Converts a schedule to the parameters of `db_backup_add_schedule`, for display.
 pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
     let mut fields = schedule.params_without_secrets();
     fields.remove(DB_NAME.name);
@@ -121,7 +122,8 @@ pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
     Value::Object(fields)
 }
 
-/// Replaces the fields of `cron` that the parameters give. ConfD takes whole names of weekdays.
+/// Replaces each field of the pattern `cron` for which the job has a parameter. Full weekday names,
+/// which the legacy ConfD daemon accepts, are shortened to three letters.
 fn override_cron_fields(cron: &str, params: &Params) -> String {
     let field = |(param, old): (&Param, &str)| {
         let given = params.get(param.name).and_then(Value::as_str).unwrap_or(old).to_lowercase();
@@ -170,7 +172,8 @@ fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value
     if given.contains_key(VOLUME_NAME.name) || given.contains_key(VOLUME_ID.name) {
         params.insert(VOLUME_NAME.name.to_owned(), json!(resolve_backup_volume(&state, given)?.0));
     }
-    // Each change of the volume would end the archive, and make a full backup.
+    // Require all schedules of a database to use one volume. Each backup to a different volume
+    // would start a new WAL archive, and so force a full backup.
     for (other, schedule) in backup_schedules(&state, &database) {
         let volume = schedule.params_without_secrets().remove(VOLUME_NAME.name);
         if other != backup_name(given) && volume.as_ref() != params.get(VOLUME_NAME.name) {

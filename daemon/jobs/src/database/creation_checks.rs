@@ -20,25 +20,29 @@ use tiebeam_proto::RpcError;
 
 pub(super) const VOLUME_FIELDS: [&str; 2] = ["data_volume_name", "data_volume_id"];
 const DATABASES_MAX: usize = 32;
-/// The ports to choose from. The first is ConfD's default.
+/// The range from which a new database gets its port if none is given. 8563 is the default port of
+/// the legacy ConfD daemon.
 const DEFAULT_PORTS: std::ops::Range<u16> = 8563..8663;
 
-/// The result of the checks, which is memoized.
+/// The plan that `db_create` derives from its checks. It is memoized, so that a new master
+/// continues with the same plan.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct NewDatabasePlan {
-    /// The entry, without its port.
+    /// The new database's configuration. Its port is chosen later from `ports`.
     pub config: DatabaseConfig,
     /// The ports that are free on all nodes.
     pub ports: Vec<u16>,
-    /// The nodes that have the volume's disk, but are not among the volume's nodes.
+    /// The database's nodes that the data volume does not list. They have the volume's disk, and
+    /// `db_create` creates the volume's directory on them.
     pub nodes_outside_volume: Vec<u32>,
     pub warnings: Vec<String>,
 }
 
-/// The parameter `version`.
+/// The PostgreSQL version that the `version` parameter asks for.
 enum RequestedPostgresVersion {
     Newest,
-    /// A version of Exasol, such as 6.1.1.
+    /// A three-part Exasol version such as 6.1.1, from a legacy script. The newest installed
+    /// PostgreSQL is used instead, with a warning.
     Exasol,
     Major(u32),
 }
@@ -71,7 +75,7 @@ pub(super) fn check_database_name(state: &State, params: &Params) -> Result<(), 
     Ok(())
 }
 
-/// Builds the entry from the parameters alone.
+/// Builds the new database's configuration from the job's parameters, without querying any node.
 fn requested_config(
     run: &Run,
     volume_name: &str,
@@ -102,7 +106,8 @@ fn requested_config(
     Ok(config)
 }
 
-/// Runs all checks.
+/// Checks the job's parameters and every node, and chooses the PostgreSQL version and the candidate
+/// ports.
 pub(super) async fn plan_new_database(
     requester: &VolumeOperationClient<'_>,
     volume: &DataVolumeConfig,

@@ -15,7 +15,7 @@ use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path
 use tiebeam_databases::database_health::DatabaseHealth;
 use tiebeam_databases::size_units::format_size;
 
-/// The defaults for a job that builds new data.
+/// The declaration defaults for a job that replaces a database's data directory.
 pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
     locks: |_, params| {
         vec![JobPathLock::write(directories_lock_path(database_lookup::database_name(params)))]
@@ -23,10 +23,10 @@ pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
     ..database_lookup::CHANGE
 };
 
-/// The node that builds the new data.
+/// The node that builds a database's new data directory, which the other instances then copy.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DatabaseSeedNode {
-    /// The epoch in which the database was found stopped.
+    /// The database's failover epoch when the job checked that it was stopped.
     pub epoch: u32,
     pub node: u32,
 }
@@ -46,8 +46,8 @@ impl DatabaseSeedNode {
         Ok(DatabaseSeedNode { epoch, node })
     }
 
-    /// Makes the job's seed directory the database's data, and waits until the node has moved it
-    /// into place. The old data is set aside.
+    /// Switches the database to the data directory that this job built, and waits until the node
+    /// has moved it into place. The old directory is kept under another name.
     pub(super) async fn activate_new_data(
         &self,
         database: &DatabaseHandle<'_>,

@@ -1,4 +1,5 @@
-//! Finds the database that a job names, and declines the job if its state does not fit.
+//! Finds the database that a job names, and declines the job if the database is in the wrong state
+//! for it.
 
 use crate::database_handle::DatabaseHandle;
 use crate::error::check_param_range;
@@ -34,8 +35,8 @@ pub(super) const READ: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
-/// The defaults for a job that acts on one database. It holds no lock while it waits, because
-/// `db_failover` may be the remedy for that wait.
+/// The declaration defaults for a job that acts on one database. Such a job takes no lock, because
+/// it may wait for instances that only a concurrent `db_failover` can bring back.
 pub(super) const ACT: JobDeclaration = JobDeclaration {
     kind: JobDeclaration::ACT.kind,
     execution: JobDeclaration::ACT.execution,
@@ -45,7 +46,8 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
         let database = find_database(state, params)?;
         let mut nodes = database.instance_nodes();
         if params.contains_key("node_list") {
-            // The job itself also takes the id of a node that has left the cluster.
+            // Ignore a selector that cannot be resolved. `node_list` may hold the id of a node that
+            // has left the cluster, which the job function accepts.
             let named = crate::node_selector::job_targets_from_nodes(state, params, "node_list");
             nodes.extend(named.unwrap_or_default().nodes);
         }
@@ -86,7 +88,8 @@ pub(super) fn handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobErr
     Ok(DatabaseHandle::new(run, &database).with_timeout_param())
 }
 
-/// The newest health. Declines the job for a database that is held or has no data.
+/// Returns the database's current health. Declines the job if the database has no data yet, or is
+/// on hold after a recovery or restore of the cluster.
 pub(super) async fn ensure_changeable(
     database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealth, JobError> {
@@ -99,7 +102,8 @@ pub(super) async fn ensure_changeable(
     Ok(health)
 }
 
-/// The primary. Declines the job unless it runs, and its agent answers.
+/// Returns the node of the database's primary. Declines the job unless the primary is running and
+/// its node's agent responds.
 pub(super) fn require_running_primary(
     database: &DatabaseHandle<'_>,
     health: &DatabaseHealth,

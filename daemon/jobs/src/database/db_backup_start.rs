@@ -81,13 +81,15 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: run.int_param(LEVEL.name).and_then(|level| level.try_into().ok()).unwrap_or(0),
         expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
-        // A clock that is wrong must not make backups expire.
+        // Pass time 0 if the master's clock may be wrong, so that no backup counts as expired and
+        // is deleted.
         now_s: if run.clock().suspect_offset_us().is_some() { 0 } else { now.0 / 1_000_000 },
     };
     Ok(BackupPlan { primary, options, archive, is_new_archive })
 }
 
-/// Checks that each standby's node sees the new archive, because it may become the primary.
+/// Checks that every online standby can see the new WAL archive on the remote volume. A standby
+/// must write to that archive if it becomes the primary.
 async fn check_standbys_see_archive(
     run: &Run,
     database: &ResolvedDatabase,

@@ -76,7 +76,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_configure(run)),
 };
 
-/// The result of the checks, which is memoized.
+/// The validated change that `db_configure` applies. It is memoized, so that a new master continues
+/// with the same plan.
 #[derive(Serialize, Deserialize)]
 struct DatabaseReconfigurationPlan {
     old: DatabaseConfig,
@@ -88,7 +89,8 @@ struct DatabaseReconfigurationPlan {
     warnings: Vec<String>,
 }
 
-/// The configuration with the job's parameters, except those for PostgreSQL.
+/// Returns `old` with the requested memory, owner, port, `strict` and `volume_move_delay`.
+/// PostgreSQL's own parameters are merged separately.
 fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, JobError> {
     let mut new = old.clone();
     if run.param("mem_size").is_some() {
@@ -117,7 +119,7 @@ async fn merge_postgres_parameters(
     for entry in run.list_param("params_delete").iter().flat_map(|text| text.split_whitespace()) {
         let (name, _) = entry.split_once('=').unwrap_or((entry, ""));
         let name = name.trim_start_matches('-').to_ascii_lowercase();
-        // A repeated call succeeds, as scripts expect.
+        // Only warn if the parameter is not set, so that a script can safely repeat the call.
         if parameters.remove(&name).is_none() {
             warnings.push(format!("`params_delete`: {name} is not set"));
         }
@@ -126,7 +128,8 @@ async fn merge_postgres_parameters(
     Ok(parameters)
 }
 
-/// Checks memory, port and the parameters together, on each node that answers.
+/// Checks on each online node that an instance could start with the new memory size, port and
+/// PostgreSQL parameters.
 async fn check_config_on_nodes(
     requester: &VolumeOperationClient<'_>,
     health: &DatabaseHealth,
@@ -171,7 +174,9 @@ async fn plan_change(
     let mut new = requested_config(run, &old)?;
     new.validate_strict_replication(health.database.volume.redundancy)
         .map_err(JobError::Declined)?;
-    // Without a standby, these changes would make commits wait, the new password's too.
+    // In `strict` mode, commits block while no standby streams. Enabling that mode therefore needs
+    // streaming standbys. So does changing the password in that mode, because that change is a
+    // commit.
     let password = run.param("password");
     let needs_standby = new.strict && (!old.strict || password.is_some());
     if needs_standby && old.running && !health.is_failover_ready() {

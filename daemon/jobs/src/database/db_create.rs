@@ -125,7 +125,8 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         parameters: database.tuning_parameters(),
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
-        // The cause is the error to report. If the cleanup fails, `problems` names what is left.
+        // Clean up, but ignore cleanup errors so that the original error is reported. The
+        // `problems` list shows anything that is left behind.
         let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
         let _ = db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await;
@@ -157,8 +158,9 @@ async fn create_directories(
     requester.run_command("initdb", first, VolumeOperation::CreateInstance(options)).await
 }
 
-/// A database that takes writes counts as created even without its standbys, because only a job
-/// that succeeds shows the password.
+/// Waits until the new database's instances are ready. If the wait times out but the primary takes
+/// writes, the job succeeds with a warning. A failed job would never show the generated admin
+/// password.
 async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
     let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };

@@ -36,7 +36,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_delete(run)),
 };
 
-/// The facts on which the deletion was decided.
+/// The database's failover epoch and its online and offline nodes, as seen when `db_delete` ran its
+/// checks.
 #[derive(Serialize, Deserialize)]
 struct DatabaseDeletionPlan {
     epoch: u32,

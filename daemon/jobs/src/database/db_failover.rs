@@ -36,7 +36,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_failover(run)),
 };
 
-/// The facts on which the election was decided.
+/// The parameters of the primary election that `db_failover` requests, and the database's state
+/// when they were chosen.
 #[derive(Serialize, Deserialize)]
 struct ManualElectionPlan {
     epoch: u32,
@@ -46,7 +47,7 @@ struct ManualElectionPlan {
     above: u32,
 }
 
-/// The instances without which the election cannot end.
+/// The nodes whose reports the primary election needs, but which cannot report now.
 fn instances_blocking_election(
     health: &DatabaseHealth,
     state: &DatabaseFailoverState,
@@ -104,8 +105,9 @@ async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
     })
 }
 
-/// Starts a held database. A restore without the cluster's keys has dropped its passwords, so the
-/// superuser then gets a new one, which the winner's agent sets.
+/// Starts a database that is on hold after a recovery or restore of the cluster. A restore without
+/// the cluster's keys loses the stored passwords. In that case a new superuser password is
+/// generated, and the new primary's agent sets it in PostgreSQL.
 async fn start_held_database(database: &DatabaseHandle<'_>) -> Result<(), JobError> {
     let DatabaseHandle { run, name, id, .. } = database;
     let mut change = json!({"set": {"running": true, "stop_immediately": null}});
@@ -126,7 +128,8 @@ async fn db_failover(run: Run) -> Result<Value, JobError> {
     let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());
     let elect =
         DatabaseFailoverStep::Elect { prefer: None, needs: plan.needs, above: plan.above, why };
-    // Apply refuses the step if another election has begun meanwhile, which then decides.
+    // The state machine refuses this step if another election has begun meanwhile. The job then
+    // waits for the winner of that election.
     database.propose_step(plan.epoch, elect).await?;
     let health = database.wait_until("elected a primary", takes_writes).await?;
     let winner = health.database.failover.as_ref().map_or(plan.from, |state| state.last);

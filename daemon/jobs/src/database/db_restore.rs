@@ -91,7 +91,8 @@ async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSe
     DatabaseSeedNode::choose(database, &health)
 }
 
-/// Gets the newest commits of a source that runs in this cluster into its archive.
+/// If the database `source` is running in this cluster, makes its primary archive its newest
+/// commits, so that the restore can include them.
 async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError> {
     let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
     let find_primary = async {
@@ -112,8 +113,9 @@ async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError>
     Ok(())
 }
 
-/// The finished backups of `source`, oldest first. Other clusters may have a database of that name,
-/// so the backups of this cluster's database come before theirs.
+/// The finished backups of the database `source`, oldest first. Another cluster may have stored
+/// backups under the same name. If any backup has this cluster's database id `own_id`, only such
+/// backups are returned.
 fn usable_backups_of_source<'a>(
     volumes: &'a [RemoteVolumeBackups],
     source: &str,
@@ -138,7 +140,8 @@ fn usable_backups_of_source<'a>(
     Ok(backups)
 }
 
-/// Checks that `latest` by this backup is the newest state that a source in this cluster archived.
+/// For a restore with `time: latest`, checks that the backup belongs to the source database's
+/// newest WAL archive. Warns if archiving has stopped, because the newest commits are missing then.
 fn check_archive_is_current(
     run: &Run,
     archive: &WalArchiveConfig,
@@ -154,7 +157,7 @@ fn check_archive_is_current(
     Ok(())
 }
 
-/// The newest of `backups` from which the WAL reaches the target.
+/// Chooses the newest backup whose archived WAL can be replayed up to the restore target.
 fn backup_for_time<'a>(
     backups: &[(&'a RemoteVolumeBackups, &'a StoredBackup)],
     source: &str,

@@ -41,7 +41,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_set(run)),
 };
 
-/// Runs `db_set` for the database, with these further parameters, under the key `key`.
+/// Runs `db_set` as a child job, with `params` plus the database's name and id. `key` identifies
+/// the child within the parent job.
 pub(super) async fn run_db_set_job(
     database: &DatabaseHandle<'_>,
     key: &str,
@@ -67,7 +68,9 @@ pub(super) async fn write_changed_fields(
     if set.is_empty() {
         return Ok(());
     }
-    // The lists of nodes depend on each other, and a new port needs a stopped database.
+    // Make the write conditional on related fields too. A change to one node list requires all node
+    // lists to be unchanged, because they depend on each other. A change of port requires that the
+    // database is still stopped.
     let is_among_set = |fields: &[&str]| fields.iter().any(|field| set.contains_key(*field));
     expect.retain(|field, _| {
         set.contains_key(field)
@@ -81,7 +84,8 @@ fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
     serde_json::from_value(json!(config)).unwrap_or_default()
 }
 
-/// Repeats the checks of a change that another job can have overtaken.
+/// Checks that the fields in `expected` are unchanged, and repeats the checks of the port and of
+/// `strict`. Another job may have changed the configuration since the parent job checked it.
 fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
     run.last_change_revision(&path(&[SECTION]));
     run.last_change_revision(&path(&[VOLUMES_SECTION]));
@@ -142,7 +146,9 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// Repeats the checks that another job can have overtaken, and takes the first port that is left.
+/// Assigns a new database the first candidate port that is still free. Also checks its name and
+/// volume again, because another job may have changed the configuration since `db_create` checked
+/// it.
 fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let state = run.state();

@@ -35,7 +35,8 @@ fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUp
     PgUpgradeOptions { instance: database.into(), seed }
 }
 
-/// Makes all checks on the last primary, whose node it returns. The database may be running.
+/// Checks the upgrade on the node of the most recent primary, and returns that node with the result
+/// of `pg_upgrade --check`. The database may be running.
 async fn check_upgrade(
     run: &Run,
     health: &DatabaseHealth,

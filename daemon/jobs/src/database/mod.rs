@@ -1,5 +1,6 @@
-//! The jobs of the group `database`. They change the configuration by the child job `db_set`, and
-//! then wait for the instances, which the agents and the master's controller move.
+//! The jobs of the group `database`. They change a database's configuration through the child job
+//! `db_set`. They then wait until the node agents and the master's failover controller have brought
+//! the instances into that state.
 
 pub mod backup_delete_and_expiry;
 mod backup_lookup;

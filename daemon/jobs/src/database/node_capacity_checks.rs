@@ -10,10 +10,12 @@ use tiebeam_databases::volume_node_requests::{
     DatabaseNodeInspection, NOT_INSTALLED, VolumeOperation,
 };
 
-/// A new instance needs this much free space, so that it does not begin read-only.
+/// The free disk space that a new instance needs. It is twice the threshold below which a database
+/// becomes read-only.
 const FREE_BYTES_NEEDED: u64 = 2 * FREE_BYTES_MIN;
 
-/// Declines the job if the node is offline, or lacks PostgreSQL or the disk.
+/// Queries a node's PostgreSQL versions, disk space, memory and free ports. Declines the job if the
+/// node is offline, or lacks PostgreSQL or the volume's disk.
 pub(super) async fn inspect_node(
     requester: &VolumeOperationClient<'_>,
     node: u32,
@@ -70,8 +72,9 @@ pub(super) fn database_using_port<'a>(
     databases.values().find(has_port).map(|other| other.name.as_str())
 }
 
-/// Those of a node's free ports that no stopped database has either. `given` is the only port that
-/// was asked for, if there is one.
+/// Removes from `ports`, on which nothing listens, the ports that are assigned to a stopped
+/// database on this node. Declines the job if none is left. `given` is the port that the caller
+/// requested, if any, for the error message.
 pub(super) fn unused_ports(
     requester: &VolumeOperationClient<'_>,
     node: u32,

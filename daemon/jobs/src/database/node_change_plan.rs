@@ -1,4 +1,5 @@
-//! Checks a change of a database's nodes against its health, and computes the new lists.
+//! Computes a database's new lists of active, reserve and suspended nodes, and checks that the
+//! database's health allows the change.
 
 use super::{database_lookup, db_switchover, node_capacity_checks};
 use crate::data_volumes::{self, VolumeOperationClient};
@@ -18,7 +19,8 @@ pub(super) enum DatabaseNodeOperation {
     Enlarge,
 }
 
-/// The result of the checks, which is memoized.
+/// A validated change of a database's nodes. It is memoized, so that a new master continues with
+/// the same plan.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct DatabaseNodeChangePlan {
     pub old: DatabaseConfig,
@@ -31,7 +33,7 @@ pub(super) struct DatabaseNodeChangePlan {
     pub warnings: Vec<String>,
 }
 
-/// Plans one change against the newest health.
+/// Plans one change of a database's nodes, based on the database's current health.
 struct DatabaseNodeChangePlanner<'a> {
     database: &'a DatabaseHandle<'a>,
     health: DatabaseHealth,
@@ -43,7 +45,8 @@ impl DatabaseNodeChangePlanner<'_> {
         JobError::Declined(format!("{} {why}", self.database.node_name(node)))
     }
 
-    /// The nodes of `node_list`. A node that has left the cluster is known by its id.
+    /// Resolves the `node_list` parameter. A node that has left the cluster, but that the database
+    /// still lists, can be given by its id.
     fn requested_nodes(&self) -> Result<Vec<u32>, JobError> {
         let run = self.database.run;
         let listed = self.change.old.all_configured_nodes();

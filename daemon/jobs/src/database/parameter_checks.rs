@@ -38,7 +38,7 @@ fn parse_postgres_parameters(
     parse_parameters(&entries).map_err(|why| RpcError::invalid(field, why))
 }
 
-/// Asks the PostgreSQL of one node about parameters.
+/// Validates PostgreSQL configuration parameters with the PostgreSQL that is installed on one node.
 pub(super) struct PostgresParameterCheck<'a> {
     pub requester: &'a VolumeOperationClient<'a>,
     pub node: u32,
@@ -46,8 +46,9 @@ pub(super) struct PostgresParameterCheck<'a> {
 }
 
 impl PostgresParameterCheck<'_> {
-    /// The parameters in the job's parameter `field`, without those of Exasol. Any other one that
-    /// PostgreSQL refuses declines the job.
+    /// Validates and returns the PostgreSQL parameters in the job parameter `field`. An unknown
+    /// parameter with a leading dash, as in legacy Exasol scripts, is dropped with a warning. Any
+    /// other parameter that PostgreSQL refuses declines the job.
     pub(super) async fn validate_parameters(
         &self,
         field: &str,

@@ -1,5 +1,5 @@
-//! Restarts all instances of a database, one at a time, and takes back parameters with which an
-//! instance does not start.
+//! Restarts all instances of a database, one at a time. If an instance does not start with the new
+//! parameters, the previous parameters are restored.
 
 use super::{database_lookup, db_set};
 use crate::JobError;
@@ -61,7 +61,8 @@ impl DatabaseRollingRestart<'_> {
         for node in standbys.iter().chain([&primary]) {
             self.restart_instance("restart", *node, primary).await?;
         }
-        // A standby can take a lower limit only after its primary has.
+        // Restart a standby a second time if it still has pending parameters. A standby can lower a
+        // limit such as `max_connections` only after the primary has lowered it.
         let is_pending =
             |health: &DatabaseHealth, node| !health.parameters_pending_restart(node).is_empty();
         let (_, pending) = self.streaming_standbys("pending", is_pending).await?;
@@ -78,14 +79,16 @@ impl DatabaseRollingRestart<'_> {
         Ok(health)
     }
 
-    /// The primary, and those of its streaming standbys that are `wanted`. They are memoized.
+    /// Returns the primary, and the streaming standbys for which `wanted` is true. The result is
+    /// memoized under `key`.
     async fn streaming_standbys(
         &self,
         key: &str,
         wanted: impl Fn(&DatabaseHealth, u32) -> bool,
     ) -> Result<(u32, Vec<u32>), JobError> {
         let choose = async {
-            // A standby needs a moment to follow a new primary.
+            // Wait for the standbys first, because they need a moment to reconnect after the
+            // primary has changed.
             let is_following = |health: &DatabaseHealth, node: &u32| {
                 health.has_caught_up(*node) || !may_stream_soon(health, *node)
             };
@@ -123,21 +126,24 @@ impl DatabaseRollingRestart<'_> {
         let result = run.memoize_across_reruns(&key, restart.run(database)).await?;
         let name = database.node_name(node);
         let Some(error) = result.start_error else {
-            // A standby that is not back has not shown that an instance starts with the new values.
+            // Stop if a standby did not come back. It is then unknown whether an instance can start
+            // with the new parameters.
             if !result.is_back && node != first_primary {
                 return Err(JobError::Failed(format!("{name} has gone away during its restart")));
             }
             return Ok(());
         };
         let failure = format!("{name} does not start: {error}");
-        // After a switchover the new values are in force, and are not taken back.
+        // Restore the previous parameters only if the primary is unchanged. After a switchover, the
+        // new primary already runs with the new parameters.
         if result.primary == first_primary && self.roll_back_parameters(node).await? {
             return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
         }
         Err(JobError::Failed(failure))
     }
 
-    /// Restores the fallback, and waits for the instance. Returns false if nothing differed.
+    /// Restores the previous memory size and parameters, and waits until the instance on `node` has
+    /// started with them. Returns false if they equal the current ones.
     async fn roll_back_parameters(&self, node: u32) -> Result<bool, JobError> {
         let database = self.database;
         let current = async { Ok(database.health().await?.database.config) };

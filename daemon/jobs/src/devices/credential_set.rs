@@ -70,8 +70,8 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
         &at,
         json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}),
     )?;
-    // Rewrite the secret even if it is unchanged. The new config revision ends the login backoff
-    // after a BMC rejected the credential, possibly by mistake.
+    // Rewrite the secret even if it is unchanged. Nodes pause their logins after a BMC has rejected
+    // a credential, and the new config revision makes them try again at once.
     run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;
     Ok(Value::Null)
 }

@@ -23,7 +23,8 @@ use tiebeam_proto::RpcError;
 /// Maximum number of credentials to try, because BMCs lock out an address after a few wrong
 /// passwords.
 const CREDENTIALS_MAX: usize = 3;
-/// Timeout in seconds for one address. Reading an enclosure takes twenty slow requests.
+/// Timeout in seconds for probing one address. The BMC of a blade enclosure needs about twenty slow
+/// requests.
 const ADDRESS_TIMEOUT_S: u64 = 120;
 
 pub(crate) static JOB: Job = Job {

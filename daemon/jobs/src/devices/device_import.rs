@@ -60,8 +60,9 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", import_devices)),
 };
 
-/// Renames an imported device that is already stored under one of its aliases. For example, a hosts
-/// file has the long name first, while genders uses the short one.
+/// Renames an imported device to its registered name if one of its aliases is already registered.
+/// Inventory formats name one machine differently: a hosts file has the long name first, while a
+/// genders file uses the short one.
 fn rename_to_registered_name(
     known: &DeviceSelectorResolver<'_>,
     name: String,

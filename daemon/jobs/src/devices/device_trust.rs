@@ -18,7 +18,8 @@ use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, Devi
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
-/// Timeout in seconds for the probe. It allows for ten thousand key exchanges on a small node.
+/// Timeout in seconds for probing all selected devices. It is long enough for a small node to
+/// exchange keys with ten thousand devices.
 const POLL_TIMEOUT_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {

@@ -17,7 +17,8 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
 
-/// Maximum number of valid permits, because every call on devices scans them.
+/// Maximum number of valid permits. The number is limited because the authorization of each device
+/// job scans all permits.
 const PERMITS_MAX: usize = 1000;
 /// Maximum lifetime of a permit in seconds, which is ten years.
 const TTL_S_MAX: i64 = 315_360_000;
@@ -77,7 +78,8 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot, device_power[
     device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, config_merge, \
     config_delete, config_log, config_diff, config_blame, config_undo";
 
-/// Completes a permit for paths.
+/// Validates the parameters of a permit that covers config paths instead of devices, and adds
+/// `paths` and `reveal` to `permit`.
 fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("paths"));

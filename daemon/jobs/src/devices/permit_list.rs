@@ -1,4 +1,4 @@
-//! `permit_list`: lists the valid permits for device actions.
+//! `permit_list`: lists the valid permits, which delegate rights on devices or config paths.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

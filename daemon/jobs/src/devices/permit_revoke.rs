@@ -1,4 +1,4 @@
-//! `permit_revoke`: revokes a permit for device actions.
+//! `permit_revoke`: revokes a permit, which delegates rights on devices or config paths.
 
 use super::permit_list::permit_to_json;
 use crate::{Job, JobError, Run};

@@ -134,8 +134,8 @@ pub(crate) async fn probe_devices(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Collects the reports for a device table. `reports` holds Slurm's results if Slurm has already
-/// been queried.
+/// Probes the devices and queries Slurm, and returns one merged report for each row of a status
+/// table. `reports` holds Slurm's results if the caller has already queried Slurm.
 pub(crate) async fn collect_status_reports(
     run: &Run,
     registry: &DeviceRegistry,

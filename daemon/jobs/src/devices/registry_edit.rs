@@ -1,5 +1,6 @@
-//! Applies edits to the device registry. An edit is tried on a copy at submission, so that an
-//! invalid call creates no job. The job function applies the edit again and writes the difference.
+//! Applies edits to the device registry. An edit is first tried on a copy when the job is
+//! submitted, so that an invalid request creates no job. The job function then applies the edit
+//! again and writes the changed entries.
 
 use super::result_summary::DeviceResultSummary;
 use super::shared_params;
@@ -134,8 +135,8 @@ pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<
     })
 }
 
-/// Applies the edit to a copy of the registry within a job. The job is planned again if the
-/// registry changes meanwhile.
+/// Applies the edit to a copy of the registry, and adds all device sections to the job's read set.
+/// The job function therefore runs again if the registry changes before the job commits.
 pub(crate) fn edit_copy_in_job(
     run: &Run,
     edit: DeviceRegistryEditFn,

@@ -60,7 +60,9 @@ pub(crate) fn selected_devices(
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
-/// The parameters that name a configuration entry which defines what a job does, with its section.
+/// Job parameters whose value names a config entry, such as a program or an image, each with the
+/// config section of that entry. A dry run records the revisions of these entries among the job's
+/// targets.
 const USED_ENTRIES: [(&str, &[&str]); 6] = [
     ("program", &["programs"]),
     ("tell", &["programs"]),
@@ -70,7 +72,8 @@ const USED_ENTRIES: [(&str, &[&str]); 6] = [
     ("vcenter", &["vcenters"]),
 ];
 
-/// The targets of a job that acts on the devices in the parameter `devices` or `device`.
+/// Resolves the devices that the parameter `devices` or `device` selects, and the config entries
+/// that the job uses, such as programs and images.
 pub(crate) fn resolve_job_targets(
     state: &State,
     caller: CallingUserAndTime<'_>,
@@ -92,7 +95,8 @@ pub(crate) fn resolve_job_targets(
     Ok(targets)
 }
 
-/// The targets of a job whose parameter `devices` defaults to all devices.
+/// Resolves the devices that a job acts on. Selects all devices that the caller may see if the
+/// parameter `devices` is absent.
 pub(crate) fn resolve_targets_default_all(
     state: &State,
     caller: CallingUserAndTime<'_>,

@@ -11,7 +11,8 @@ use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
 
-/// Maximum number of feeds. The master reads the entire history once for each feed.
+/// Maximum number of notification feeds. The number is limited because the master reads the entire
+/// history once for each feed.
 const FEEDS_MAX: usize = 32;
 /// Maximum number of recipients of one mail.
 const RECIPIENTS_MAX: usize = 32;

@@ -1,4 +1,4 @@
-//! `bucket_add`, `bucket_modify` and `bucket_delete`.
+//! `bucket_add`, `bucket_modify` and `bucket_delete`: create, change and delete file buckets.
 
 use super::shared_params::{self, BUCKETFS_NAME, check_bucket_exists, text_param};
 use crate::{Job, JobError, Run};

@@ -1,4 +1,5 @@
-//! `bucketfs_list` and `bucketfs_info`, in ConfD's forms.
+//! `bucketfs_list` and `bucketfs_info`: describe the bucket file service, with output that is
+//! compatible with ConfD's API.
 
 use super::shared_params::{self, BUCKETFS, BUCKETFS_NAME};
 use crate::{Job, Run};

@@ -1,4 +1,4 @@
-//! `file_get` and `file_list`: what State knows about files.
+//! `file_get` and `file_list`: return the metadata of bucket files from the replicated state.
 
 use super::shared_params::{self, path_param};
 use crate::{Job, JobError, Run};

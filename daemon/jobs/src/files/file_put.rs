@@ -1,4 +1,5 @@
-//! `file_put`: lists a file whose bytes a majority of the voters has.
+//! `file_put`: adds a file to a bucket. The file's entry is committed only after a majority of the
+//! voters has stored its content.
 
 use super::shared_params::{self, PATH, path_param};
 use crate::{Job, JobError, Run};
@@ -24,8 +25,9 @@ const DECLARATION: JobDeclaration = JobDeclaration {
 
 pub(crate) static JOB: Job = Job { declaration: DECLARATION, run: |run| Box::pin(file_put(run)) };
 
-/// The form of `file_put` that ends an upload. No caller may start it, because a digest would let
-/// the caller list the bytes of another bucket's file, or bytes that no node has.
+/// The internal variant of `file_put` that commits an HTTP upload, given the SHA-256 and size of
+/// the content. Users cannot submit this job. With an arbitrary digest, a user could expose another
+/// bucket's file, or create a file whose content no node has.
 pub static FILE_UPLOAD: Job = Job {
     declaration: JobDeclaration {
         params: &[
@@ -47,7 +49,8 @@ async fn file_put(run: Run) -> Result<Value, JobError> {
         None => FileDigestAndSize::deserialize(json!(run.params()))
             .map_err(|error| JobError::failed(error.to_string()))?,
     };
-    // The output has no digest, because a short secret text could be guessed from it.
+    // Leave the content's SHA-256 out of the job's output, because a short secret could be
+    // brute-forced from it.
     let replaced = state.files.get(path.as_str()).map(|old| &old.job);
     let output = json!({"path": path, "bytes": content.bytes, "replaced_job": replaced});
     run.add_state_write(PlannedStateWrite::File {

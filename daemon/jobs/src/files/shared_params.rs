@@ -7,7 +7,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::{Kind, RpcError};
 
-/// The name of the one BucketFS service, as in ConfD.
+/// The name of the only bucket file service (BucketFS). ConfD clients expect this name.
 pub(super) const BUCKETFS: &str = "bfsdefault";
 
 pub(super) const BUCKETFS_NAME: Param =
@@ -55,7 +55,7 @@ pub(super) fn check_bucketfs_name(params: &Params) -> Result<(), RpcError> {
     }
 }
 
-/// Checks that the bucket exists with which `path` begins.
+/// Checks that the first component of `path` names an existing bucket.
 pub(super) fn check_bucket_exists(state: &State, field: &str, path: &str) -> Result<(), RpcError> {
     let bucket = bucket_files::bucket_of(path);
     if state.has_bucket(bucket) {

@@ -1,5 +1,6 @@
-//! Selects the packages to import from a catalog. A vendor's catalog covers all its models and
-//! components, so the inventories of the registered machines determine the selection.
+//! Selects the firmware packages to import from a Dell catalog. The catalog covers all of Dell's
+//! models and components, so only packages that match the inventory of a registered machine are
+//! selected by default.
 
 use super::inventory;
 use crate::{JobError, Run};

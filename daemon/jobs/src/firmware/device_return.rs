@@ -87,7 +87,8 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             ended => undone.extend(ended?.then_some(step)),
         }
     }
-    // No other job changes a job-owned hold (reservation), so `hold` cannot be stale here.
+    // `hold` was read when this job started, but is still current, because no other job changes a
+    // hold that a job has placed. Restore the user's hold that it replaced, if any.
     let at = path(&["devices", machine.name(), "held"]);
     hold.over
         .as_ref()

@@ -57,9 +57,9 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
     [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
-/// Returns the device that the job affects, with an empty list of permits (delegated rights). No
-/// permit authorizes a direct call of this job. When it runs as a child job, it inherits its
-/// parent's permits.
+/// Returns the device that the job affects, with an empty list of permits (delegated rights). The
+/// list is empty because no permit allows a user to call `firmware_flash` directly. As a child job,
+/// it inherits its parent's permits.
 fn flash_permit_scope(state: &State, _: CallingUserAndTime<'_>, params: &Params) -> JobPermitScope {
     let takes_down = |_: &u32| {
         image_and_plan_lookup::find_image(state, params).is_ok_and(|image| image.restarts_host())

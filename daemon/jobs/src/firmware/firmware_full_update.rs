@@ -58,7 +58,7 @@ struct FirmwareTargetFlashResult {
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// The id of the permit (delegated right) of which the child job consumed one use.
+    /// The id of the permit (delegated right) that was charged one use for the child job.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
 }
@@ -131,8 +131,8 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         });
     let mut results = Vec::new();
     let images = images_from_config(&run.state().config);
-    // A vendor package updates every matching port or drive at once, so a failed package is not
-    // sent again.
+    // The vendor packages that have failed on this machine. One package updates all matching NIC
+    // ports or drives at once, so a failed package is not retried for the remaining targets.
     let mut failed_packages = BTreeSet::new();
     for row in &rows {
         let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());

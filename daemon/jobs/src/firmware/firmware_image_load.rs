@@ -242,7 +242,8 @@ fn find_duplicate_image<'a>(
             .filter(|(_, other)| has_file(other))
             .map(|(name, _)| name);
     }
-    // A package may list the same file once for each of several firmware targets.
+    // Find stored images with the same file. An image that has another name and differs only in the
+    // machine model is not a duplicate, because a package may list one file for several targets.
     let same = stored.iter().filter(|(other_name, other)| {
         has_file(other) && (*other_name == name || !other.fits.shares_id_across_models(&image.fits))
     });

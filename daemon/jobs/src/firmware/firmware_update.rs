@@ -142,8 +142,8 @@ fn has_no_admin_params(params: &Params) -> bool {
 }
 
 /// Returns the caller's permits (delegated rights) that may authorize the call. This check is
-/// preliminary, and the job checks the permits again when it runs: the replicated state does not
-/// list the devices of an update plan, and creating a plan does not count as a use of a permit.
+/// preliminary, because the replicated state does not list the devices of an update plan. The job
+/// checks the permits again when it runs. Creating a plan does not count as a use of a permit.
 fn permit_scope_for_call(
     state: &State,
     caller: CallingUserAndTime<'_>,

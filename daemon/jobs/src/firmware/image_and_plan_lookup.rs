@@ -14,7 +14,7 @@ use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
 
-/// The key under which an update records its plan.
+/// The key under which a `firmware_update` job memoizes its plan.
 pub const PLAN_KEY: &str = "plan";
 
 /// Looks up the image that the parameter `image` names.

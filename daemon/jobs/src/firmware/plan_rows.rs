@@ -24,7 +24,7 @@ pub const ANY_TARGET: &str = "*";
 pub struct FirmwarePlanRow {
     /// The image's component.
     pub component: FirmwareComponentKind,
-    /// The stable name of the firmware item.
+    /// The name of the firmware target, such as `BIOS`. The name stays the same across updates.
     pub target: String,
     pub result: FirmwareTargetOutcome,
     /// The version that was running when the plan was created.

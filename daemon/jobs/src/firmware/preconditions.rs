@@ -44,10 +44,10 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
     Some(format!("{device} is {other}"))
 }
 
-/// Whether a flash job on the device recently ended as indeterminate, so that the BMC may still be
-/// writing. This check is needed because polls cannot detect a write that has no BMC task, or a
-/// shutdown that has just begun. "Recently" is one poll interval shorter than the timeout of
-/// `device_return`, so that `device_return` does not time out while it waits.
+/// Whether the device's last flash job ended as indeterminate so recently that the BMC may still be
+/// writing. Polling cannot rule that out, because it detects neither a write without a BMC task nor
+/// a shutdown that has just begun. The period is one poll interval shorter than the timeout of
+/// `device_return`, so that job can wait for the period to end.
 pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =

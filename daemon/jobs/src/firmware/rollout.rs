@@ -389,7 +389,8 @@ impl FirmwareRollout<'_> {
         };
         let are_all =
             |allowed: &[FirmwareTargetOutcome]| results.iter().all(|one| allowed.contains(one));
-        // Do not decline the job because of an unresponsive BMC if the rest of the fleet is up to
+        // Decide the job's outcome. A machine whose BMC could not be read has a declined row for
+        // `ANY_TARGET`. Such rows do not decline the job if the rest of the fleet is already up to
         // date.
         let has = |result: FirmwareTargetOutcome| output.counts.contains_key(result.as_str());
         let is_refused = |row: &FirmwarePlanRow| {

@@ -14,15 +14,16 @@ use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
 
 /// The period that is searched for manual edits if `since` is not given: one week.
 const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
-/// The separator that precedes the paths in the message of a `hand_edit` event.
+/// The text that precedes the list of config paths in a `hand_edit` event, which reports a manual
+/// edit of a node's config file.
 const DIFFERS_AT: &str = "; it differs at ";
 
-/// The changes of a path, newest first.
+/// Collects the changes to one config path during a scan of the history, newest first.
 struct ConfigPathChangeCollector<'a> {
     question: &'a WhatHappenedContext<'a>,
     path: ConfigPath,
-    /// The last job that changed the path. Of that job's changes, this copy holds only the first
-    /// one under the path.
+    /// The record of the last job that changed the path. Its list of changes is cut down to the
+    /// first change at or below the path.
     last: Option<Seen>,
     /// The job that wrote the path's previous value, before the job in `last` replaced that value.
     previous: Option<Seen>,
@@ -44,8 +45,8 @@ pub(super) fn build_path_timeline(
         ..ConfigChangeQuery::default()
     };
     let (mut changes, mut coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
-    // If the authors were not found, the value may have been written before the requested period.
-    // Scan again without a start time.
+    // If the scan did not find the jobs that wrote the current and the previous value, they may
+    // have run before the requested period. Scan again without a start time.
     if question.viewer.sees_all && !changes.has_found_last_writers() && query.since.take().is_some()
     {
         (changes, coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;

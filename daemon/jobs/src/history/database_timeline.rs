@@ -13,12 +13,13 @@ pub(super) fn is_event_of_database(record: &Seen, database: &str) -> bool {
         && record.reason.as_deref() == Some(database)
 }
 
-/// The internal `db_set` is left out, because its parent job has a row.
+/// Whether the record is a job on this database. The internal child job `db_set` does not count,
+/// because the timeline already shows its parent job.
 pub(super) fn is_job_on_database(record: &Seen, database: &str) -> bool {
     record.name != "db_set" && record.parameters.get("db_name").is_some_and(|own| own == database)
 }
 
-/// Whether the caller may run the jobs on databases, and so may see their events.
+/// Whether the caller may see the events of databases. That requires the right to run `db_info`.
 pub(super) fn may_see_events(question: &WhatHappenedContext<'_>) -> bool {
     crate::find_job("db_info").is_some_and(|job| {
         let rights = crate::declared_rights(&job.declaration, question.run.params());

@@ -68,8 +68,8 @@ pub(super) fn offline_event_before(
         ..HistoryRecordQuery::default()
     };
     let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
-    // Sort by time instead of history order, because a node records its stop only after its next
-    // start.
+    // Pick the latest event by timestamp, not by position in the history. A node's `stopped` event
+    // is appended only after the node has started again.
     let recent =
         question.newest_records(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
     let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());

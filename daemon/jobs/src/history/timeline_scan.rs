@@ -17,8 +17,8 @@ const EVENTS_MAX: usize = 10_000;
 /// Maximum number of records in memory, not counting events. The row limit does not bound this
 /// number, because many similar logins are merged into one row.
 const RETAINED_MAX: usize = 5_000;
-/// Extra rows collected beyond the limit, because the order of the history differs slightly from
-/// time order.
+/// Number of rows to collect beyond the caller's `limit`. Records are not stored in exact time
+/// order, so the newest rows by time may come slightly later in the scan.
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

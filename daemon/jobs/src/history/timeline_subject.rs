@@ -58,7 +58,7 @@ impl TimelineSubject {
         text: &str,
     ) -> Result<TimelineSubject, JobError> {
         let state = &question.state;
-        // A caller who sees only their own jobs must not learn whether another user exists.
+        // Do not reveal whether another user exists to a caller who may see only their own jobs.
         let may_know = text == question.viewer.user || question.viewer.sees_all;
         let is_user = may_know && state.user_entry_revision(text).is_some();
         let known_node =

@@ -19,7 +19,8 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers;
 
-/// The maximum amount by which a caller's clock may be ahead.
+/// The tolerance for a `since` parameter that lies in the future, because the caller's clock may be
+/// ahead.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
 pub(crate) static JOB: Job = Job {

@@ -70,7 +70,8 @@ impl<'a> WhatHappenedContext<'a> {
         self.since.unwrap_or(Time(self.to.0 - DEFAULT_PERIOD_US))
     }
 
-    /// Returns the caller as a filter on job owners, or `None` if the caller may see other records.
+    /// Returns a filter that limits a history scan to the caller's own jobs, or `None` if the
+    /// caller may also see other records.
     pub fn owner_filter(&self) -> Option<JobVisibilityScope> {
         (!self.viewer.sees_all && self.visible_database.is_none()).then(|| self.viewer.clone())
     }

@@ -142,8 +142,9 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
     run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }
 
-/// Declines a deferred job if its selector matches a node that the job has not locked. The locks
-/// were computed at submission, and node labels may have changed since.
+/// Declines a job with a deferred start if its node selector now matches a node on which the job
+/// has not locked the service. The locks were computed at submission, and node labels may have
+/// changed since.
 fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
@@ -236,7 +237,8 @@ fn failure_message(end: &JobResultOnNode) -> String {
     }
 }
 
-/// Whether systemd does not know the unit. A unit whose file was deleted may still be running.
+/// Whether the unit is both unknown to systemd and inactive. `not-found` alone is not enough,
+/// because a unit whose file was deleted may still be running.
 fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
@@ -314,11 +316,12 @@ pub(crate) fn parse_unit_list(record: &CommandRecord) -> Value {
     rows.iter().map(shown).collect()
 }
 
-/// A line of a list of units.
+/// One line of the output of `systemctl list-units`.
 struct SystemdUnitRow<'a> {
     line: &'a str,
     words: [&'a str; 4],
-    /// The offset of the fifth word.
+    /// The byte offset of the line's fifth word, which starts either the description or the type of
+    /// a pending systemd job.
     fifth: Option<usize>,
 }
 

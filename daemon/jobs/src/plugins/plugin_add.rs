@@ -44,7 +44,9 @@ fn find_archive<'a>(
     })
 }
 
-/// Warns of what would keep a job from being run.
+/// Warns about problems that installing the plug-in would cause: unknown user groups, templates
+/// that its jobs can influence, schedules of jobs that this version drops, and nodes that refuse to
+/// run it.
 async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
     let state = run.state();
     for (name, job) in &manifest.jobs {

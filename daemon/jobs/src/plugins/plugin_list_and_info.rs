@@ -1,4 +1,5 @@
-//! `plugin_list` and `plugin_info`, and what the jobs that manage plug-ins share.
+//! `plugin_list` and `plugin_info`, and the declarations and lookups that all plug-in management
+//! jobs share.
 
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
@@ -56,7 +57,8 @@ pub(super) fn installed_plugin(state: &State, params: &Params) -> Result<PluginE
     })
 }
 
-/// The schedules that run one of these jobs, as `SCHEDULE (JOB)`.
+/// Lists the schedules whose job name satisfies the predicate `is_meant`, each formatted as
+/// `SCHEDULE (JOB)`.
 pub(super) fn schedules_using_jobs(run: &Run, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
     let section = tiebeam_core::config_path::path(&[tiebeam_core::schedules::SECTION]);
     let schedules = run.get_config(&section).unwrap_or_default();
@@ -67,7 +69,8 @@ pub(super) fn schedules_using_jobs(run: &Run, is_meant: impl Fn(&str) -> bool) -
     schedules.as_object().into_iter().flatten().filter_map(describe).collect()
 }
 
-/// For each node, the system user that would run the plug-in, or the reason why none would.
+/// Returns for each node the OS user that would run the plug-in, or the reason why the node cannot
+/// run it.
 pub(super) async fn system_users_by_node(
     run: &Run,
     plugin: &str,

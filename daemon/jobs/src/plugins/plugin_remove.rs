@@ -1,4 +1,4 @@
-//! `plugin_remove`: takes a plug-in's jobs out of the catalogue.
+//! `plugin_remove`: uninstalls a plug-in, so that its jobs can no longer be submitted.
 
 use super::plugin_list_and_info::{self, installed_plugin, name_param, schedules_using_jobs};
 use crate::{Job, JobError, Run};

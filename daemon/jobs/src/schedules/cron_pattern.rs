@@ -12,7 +12,8 @@ use tiebeam_proto::time::Time;
 
 pub(crate) const UTC: &str = "UTC";
 const PATTERN_BYTES_MAX: usize = 256;
-/// A pattern is tried from 2026 on to see whether it ever comes.
+/// The time (2026-01-01 UTC) from which validation searches for a cron pattern's next occurrence,
+/// to reject a pattern that matches no date.
 const TRIAL_START: Time = Time(1_767_225_600_000_000);
 
 pub(super) const CRON: Param = Param::mandatory(
@@ -41,7 +42,7 @@ pub(super) fn zone_param(params: &Params) -> &str {
     params.get(ZONE.name).and_then(Value::as_str).unwrap_or(UTC)
 }
 
-/// Refuses a pattern that is malformed or never comes.
+/// Rejects a cron pattern that is malformed or matches no date, such as 30 February.
 pub(crate) fn check_pattern(pattern: &str) -> Result<(), RpcError> {
     let pattern = CronPattern::parse(pattern, UTC, &|_| None)?;
     match pattern.next_after(TRIAL_START) {
@@ -50,8 +51,9 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), RpcError> {
     }
 }
 
-/// Refuses the parser's extensions to crontab(5). With them, a pattern can name only times that a
-/// change to summer time skips, and the search for its next time then takes seconds.
+/// Rejects `+`, `#`, `L` and `W`, which the cron parser supports beyond crontab(5). These
+/// extensions allow a pattern that matches only times skipped by a daylight saving change. The
+/// search for the next occurrence of such a pattern takes seconds.
 fn reject_cron_extensions(pattern: &str) -> Result<(), RpcError> {
     let mut words = pattern.split(|letter: char| !letter.is_ascii_alphabetic());
     let is_extension =
@@ -95,9 +97,11 @@ impl CronPattern {
         Some(Time(next.timestamp().as_microsecond()))
     }
 
-    /// The newest due time that is not after `time`.
+    /// The latest occurrence of the pattern at or before `time`.
     pub fn latest_at_or_before(&self, time: Time) -> Option<Time> {
-        // An inclusive search would miss a time that was moved to the end of a gap.
+        // Search backwards from the next second, excluding that second. An inclusive search from
+        // `time` would miss an occurrence that a daylight saving change moved to the end of the
+        // skipped hour.
         let limit = self.truncate_to_zoned_second(Time(time.0.saturating_add(1_000_000)))?;
         let previous = self.cron.find_previous_occurrence(&limit, false).ok()?;
         Some(Time(previous.timestamp().as_microsecond()))

@@ -1,7 +1,8 @@
-//! Decides which schedules are due. The daemon and the simulation only submit the runs.
+//! Decides which cron schedules are due. The daemon and the simulation share this logic, and submit
+//! the resulting jobs.
 //!
-//! The result depends on State and the time alone. [`ScheduleDueTimeCache`] caches the next due times, so
-//! that idle schedules cost nothing.
+//! The result depends only on the replicated state and the time. [`ScheduleDueTimeCache`] caches
+//! each schedule's next due time, so cron patterns are not evaluated again while nothing is due.
 
 use super::cron_pattern::{CronPattern, ZoneLookup};
 use super::schedule_config::{SECRETS_KEY, ScheduleConfig};
@@ -17,7 +18,7 @@ use tiebeam_core::schedules::{
 };
 use tiebeam_proto::time::Time;
 
-/// A run to submit.
+/// A due occurrence of a schedule, for which the master must submit a job.
 #[derive(Clone, Debug)]
 pub struct DueScheduledRun {
     pub claim: ScheduledRun,
@@ -28,16 +29,18 @@ pub struct DueScheduledRun {
 }
 
 impl DueScheduledRun {
-    /// The user of the run's job. The runs of a deleted account belong to root, so that a later
-    /// user of the same name does not see them.
+    /// The user under whose name the scheduled job is submitted. If the owner's account was
+    /// deleted, the user is root, so that a later account with the same name cannot see the job.
     pub fn user(&self) -> &str {
         if self.has_owner { &self.schedule.user } else { "root" }
     }
 
-    /// The options of the run's call. `secrets` is the content of `sealed_secrets`.
+    /// Builds the options for submitting the scheduled job. `secrets` is the decrypted content of
+    /// `sealed_secrets`.
     ///
     /// # Errors
-    /// The reason to decline the run.
+    /// Returns the reason to decline the job: the owner was deleted, or the secret parameters are
+    /// lost.
     pub fn call_options(&self, secrets: Option<Params>) -> Result<JobCallOptions, String> {
         if !self.has_owner {
             return Err(format!("the schedule's owner {} was deleted", self.schedule.user));
@@ -63,14 +66,15 @@ impl DueScheduledRun {
 struct CachedScheduleDueTime {
     revision: u64,
     after: Time,
-    /// `None` for a paused schedule.
+    /// The next due time, or `None` if the schedule is paused or its time zone is unknown.
     next: Option<Time>,
     lacks_time_zone: bool,
 }
 
 #[derive(Default)]
 pub struct ScheduleDueTimeCache {
-    /// The cursors from which `schedules` was computed. They change with every schedule's entry.
+    /// The replicated schedule cursors from which the cached due times were computed. Any change to
+    /// a schedule's config entry also changes the cursors, so comparing them detects a stale cache.
     cursors: ScheduleCursors,
     schedules: BTreeMap<Arc<str>, CachedScheduleDueTime>,
     earliest_due: Option<Time>,
@@ -111,12 +115,14 @@ impl ScheduleDueTimeCache {
         self.earliest_due
     }
 
-    /// Whether the clock was corrected, so that the master must propose `RewindSchedules`.
+    /// Whether the wall clock was set back so far that a schedule's cursor lies hours in the
+    /// future. The master must then propose `RewindSchedules`, which moves the cursors back.
     pub fn needs_cursor_rewind(&self, now: Time) -> bool {
         was_clock_set_back(self.latest_cursor, now)
     }
 
-    /// One run for each schedule that is due, for its newest due time.
+    /// Returns one run for each schedule that is due. A schedule that has missed several due times
+    /// gets a single run, for the latest of them.
     pub fn due_runs(
         &self,
         state: &State,

@@ -1,5 +1,5 @@
-//! The group `schedules`: jobs that run by a cron pattern. [`due_runs`] tells the master which runs
-//! to start.
+//! The jobs that manage cron schedules. [`due_runs`] computes which scheduled jobs the master must
+//! submit.
 
 pub(crate) mod cron_pattern;
 pub mod due_runs;

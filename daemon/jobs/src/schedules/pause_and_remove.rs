@@ -1,5 +1,5 @@
-//! `schedule_pause`, `schedule_resume` and `schedule_remove`. None of them stops a run that has
-//! begun.
+//! `schedule_pause`, `schedule_resume` and `schedule_remove`. None of these jobs stops a scheduled
+//! job that has already started.
 
 use super::schedule_config::{self, accessible_schedule_path};
 use crate::{Job, JobError, Run};

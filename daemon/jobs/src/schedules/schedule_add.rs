@@ -16,7 +16,8 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 const SCHEDULES_MAX: usize = 1_000;
-/// The limit for a user outside `exaadm`.
+/// Maximum number of schedules that one user may own. Administrators (root and the group `exaadm`)
+/// are exempt.
 const SCHEDULES_PER_USER_MAX: usize = 20;
 const PARAMS_BYTES_MAX: usize = 4_096;
 const YEAR_S: i64 = 365 * 86_400;
@@ -80,7 +81,8 @@ fn parse_scheduled_job(
     Ok((&job.declaration, checked))
 }
 
-/// Turns an error about the scheduled job's parameter into one about `params`.
+/// Rewrites a validation error of the scheduled job so that it names `params`, the parameter of
+/// `schedule_add` that holds that job's parameters.
 fn attribute_error_to_params(error: RpcError) -> RpcError {
     RpcError { message: format!("`params`: {}", error.message), ..error.field("params") }
 }
@@ -112,7 +114,8 @@ fn check_caller_may_run(
     (job.state_check)(state, caller, &params).map_err(attribute_error_to_params)
 }
 
-/// Creates or replaces the schedule `name`, if there is room. Returns its first due time.
+/// Creates or replaces the schedule `name`, and returns its first due time. Declines the job if the
+/// cluster or the caller has reached the maximum number of schedules.
 pub(crate) fn write_schedule(
     run: &Run,
     name: &str,

@@ -1,4 +1,4 @@
-//! A schedule's entry in the configuration, and who may see and change it.
+//! The config entry of a cron schedule, and the access rules for reading and changing it.
 
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,8 @@ use tiebeam_core::user_name_reuse::account_creation_revision;
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::RpcError;
 
-/// The key of an entry that holds the secret parameters as one sealed map.
+/// The key in a schedule's config entry under which the job's secret parameters are stored, as one
+/// encrypted map.
 pub(super) const SECRETS_KEY: &str = "secrets";
 
 pub(super) const NAME: Param = Param::mandatory("name", ParamType::Line, "the schedule's name");
@@ -43,12 +44,13 @@ pub struct ScheduleConfig {
     pub zone: String,
     /// The name of the job to run.
     pub job: String,
-    /// The job's parameters, with secrets withheld. They are JSON text, because the configuration
-    /// cannot hold every name of a map.
+    /// The job's parameters, with placeholders for secrets. They are stored as a JSON string,
+    /// because parameters may contain map keys that are not valid in the config tree.
     pub params: String,
-    /// The owner, as whom the job runs.
+    /// The schedule's owner. Each scheduled job runs as this user.
     pub user: String,
-    /// The revision that created the owner's account. A later user of that name inherits nothing.
+    /// The config revision that created the owner's account. It keeps a later account with the same
+    /// name from inheriting the schedule.
     pub account: u64,
     pub paused: bool,
     pub start_within_s: u64,
@@ -57,7 +59,8 @@ pub struct ScheduleConfig {
 }
 
 impl ScheduleConfig {
-    /// An active schedule of the job's caller, with the default limits.
+    /// Creates an unpaused schedule that the job's caller owns, with the default start window and
+    /// deadline.
     pub(crate) fn new_owned_by_caller(
         run: &Run,
         (cron, zone): (&str, &str),
@@ -113,7 +116,8 @@ pub(super) fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The path of the schedule that the job names. Another user's schedule looks like a missing one.
+/// Returns the config path of the schedule in the parameter `name`. A schedule that the caller may
+/// not access gives the same error as a missing one.
 pub(super) fn accessible_schedule_path(run: &Run) -> Result<ConfigPath, JobError> {
     let state = run.state();
     let name = name_param(run.params());

@@ -15,7 +15,8 @@ use tiebeam_databases::volume_node_requests::{DatabaseNodeInspection, VolumeOper
 use tiebeam_proto::RpcError;
 
 pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
-/// The lock on the volumes' directories. The section's own lock is left to the child job.
+/// The name of the lock that serialises creating and deleting volume directories. These jobs do not
+/// lock the config section `volumes`, because their child job `st_volume_set` needs that lock.
 const DIRECTORIES_LOCK: &str = "volume-directories";
 const STORAGE_AND_DATABASE_ADMINS: &[&str] = &["root", "exaadm", "exastoradm", "exadbadm"];
 
@@ -165,7 +166,8 @@ fn check_create_params(params: &Params) -> Result<(), RpcError> {
 
 fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {
     let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
-    // Each disk has a directory `run` for the sockets.
+    // Reserve the name `run`, because each disk has a directory of that name for the databases'
+    // Unix sockets.
     data_volumes::check_new_name("name", name, &["run"], database_config::volumes(state).keys())
 }
 
@@ -266,7 +268,8 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &name };
     let with_directory = async {
         let mut nodes = Vec::new();
-        // Databases may have used nodes that are not among the volume's own.
+        // Inspect every member, because a database may have created the volume's directory on nodes
+        // that the volume's config does not list.
         for node in state.members.keys() {
             let inspect = VolumeOperation::Inspect { ports: Vec::new() };
             let found = requester.query::<DatabaseNodeInspection>(*node, inspect).await;

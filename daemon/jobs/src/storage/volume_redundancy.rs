@@ -1,4 +1,5 @@
-//! The jobs that change a data volume's redundancy, and so whether commits wait for a standby.
+//! The jobs that change a data volume's redundancy. With a redundancy of 2 or more, the commits of
+//! the volume's databases wait for a standby.
 
 use super::data_volume::{FIELDS, SINGLE_VOLUME, VID, VNAME};
 use crate::error::check_param_range;
@@ -52,7 +53,8 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
     let wanted = i64::from(volume.redundancy) + sign * run.int_param("delta").unwrap_or(1);
     let mut databases = database_config::databases(&state);
     databases.retain(|_, database| database.config.volume == name);
-    // A database may have grown beyond the volume's own nodes.
+    // Limit the redundancy to the number of available nodes. A database may have been enlarged to
+    // more nodes than its volume lists, so use the largest count.
     let counts = databases.values().map(|database| database.config.active.len());
     let limit = counts.fold(volume.nodes.len(), usize::max).min(INSTANCES_MAX);
     let is_possible = |wanted: &u32| *wanted >= 1 && (sign < 0 || *wanted as usize <= limit);

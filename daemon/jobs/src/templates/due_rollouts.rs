@@ -1,4 +1,5 @@
-//! Decides from State which templates need a rollout, and which changes a failed one takes back.
+//! Decides from the replicated state which templates need a rollout to their nodes, and which
+//! unconfirmed config changes must be reverted because their rollout failed.
 
 use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
 use serde_json::json;
@@ -27,11 +28,13 @@ pub(super) fn template_input_digest(state: &State, name: &str, template: &Templa
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DueTemplateRollout {
     pub template: String,
-    /// The job of the last rollout, which tells two rollouts of one template apart.
+    /// The job id of the template's previous rollout, if any. It distinguishes this request from
+    /// earlier requests for the same template.
     pub after: Option<Arc<str>>,
 }
 
-/// The templates with `auto` and their digests, as of one revision.
+/// A cache of the templates that roll out automatically (`auto: true`), each with the hash of its
+/// inputs. The cache is valid for one config revision.
 #[derive(Default)]
 pub struct AutoRolloutTemplateCache {
     revision: u64,
@@ -51,7 +54,9 @@ impl AutoRolloutTemplateCache {
         self.by_name = automatic.map(with_digest).collect();
     }
 
-    /// A template is due if its inputs have changed, or if a node that was left out is back.
+    /// Returns the templates that need a rollout and are not locked by a job. A template needs one
+    /// if its inputs have changed since its last rollout, or if a node that the last rollout
+    /// skipped is available again.
     pub fn due_rollouts(
         &self,
         state: &State,
@@ -69,8 +74,8 @@ impl AutoRolloutTemplateCache {
         self.by_name.iter().filter_map(due).collect()
     }
 
-    /// The job of a failed rollout that had this change among its values, unless an earlier
-    /// rollout has succeeded with it.
+    /// Returns the job id of a failed template rollout whose inputs include this unconfirmed config
+    /// change. Returns `None` if a rollout has succeeded since the change was made.
     pub fn failed_rollout_for_change(
         &self,
         state: &State,

@@ -1,5 +1,6 @@
-//! `template_apply`: a rollout. All nodes prepare, then they install batch by batch, and after a
-//! failure those that had installed restore their old files.
+//! `template_apply`: rolls a template's files out to its nodes. All nodes first render the files,
+//! and then install them batch by batch. After a failure, the nodes that have installed new files
+//! restore their old ones.
 
 use super::due_rollouts::template_input_digest;
 use super::{NAME, find_template_from_params, name_param};
@@ -20,8 +21,9 @@ use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
 use tiebeam_proto::{Outcome, RpcError};
 
 const PREPARE_TIMEOUT_S: u64 = 30;
-/// Four commands of 60 s each, 30 s to reach the other nodes, and a margin. A node must have the
-/// time to restore its files by itself.
+/// Timeout in seconds for installing a template's files on one node. It covers four commands of 60
+/// s each, 30 s to reach the other nodes, and a margin. The timeout must not interrupt a node that
+/// is restoring its old files after a failed command.
 const INSTALL_TIMEOUT_S: u64 = 330;
 const RESTORE_TIMEOUT_S: u64 = 90;
 
@@ -80,13 +82,15 @@ fn targets(
         .fold(targets.with_config_dependency(state, &[SECTION, name_param(params)]), uses))
 }
 
-/// The end of a step that has not succeeded.
+/// The failure of one step of a template rollout on one node.
 struct TemplateStepFailure {
     outcome: Outcome,
     error: String,
-    /// Whether the step was cut off, so that the node has not restored its files by itself.
+    /// Whether the step was interrupted, in which case the node has not restored its old files
+    /// itself.
     is_interrupted: bool,
-    /// Whether the node has reported an end, and so is there for another step.
+    /// Whether the node returned a command record for the step. If so, the node is reachable and
+    /// can run a retry or a restore.
     has_record: bool,
 }
 
@@ -140,7 +144,8 @@ async fn run_step(
     Err(TemplateStepFailure { outcome, error, is_interrupted, has_record: true })
 }
 
-/// A second try completes a step that a kill or a power cut has interrupted.
+/// Runs a rollout step on a node, and retries once if the step was interrupted, for example by a
+/// killed process or a power loss.
 async fn run_step_with_retry(
     run: &Run,
     node: u32,
@@ -198,7 +203,8 @@ impl TemplateRolloutResults {
     }
 }
 
-/// Chooses the nodes once, because a new master must go on with the same ones.
+/// Chooses the nodes of the rollout. The choice is memoized, because a new master must continue the
+/// job with the same nodes.
 async fn choose_rollout_nodes(
     run: &Run,
     template: &Template,
@@ -217,12 +223,14 @@ async fn choose_rollout_nodes(
         let digest = template_input_digest(&state, name, template);
         Ok(TemplateRolloutScope { template: name.to_owned(), digest, nodes, left_out })
     };
-    // State takes the recorded scope for a rollout's, which a dry run is not.
+    // Use another key for a dry run. The state machine treats a job that has memoized `SCOPE_KEY`
+    // as the template's latest real rollout.
     run.memoize_across_reruns(if run.is_action_dry_run() { "preview" } else { SCOPE_KEY }, choose)
         .await
 }
 
-/// Returns the nodes that need an installation.
+/// Renders the template on each node without changing its files, and returns the nodes that need
+/// the install step.
 async fn prerender_on_nodes(
     run: &Run,
     nodes: &[u32],

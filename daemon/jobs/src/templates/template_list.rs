@@ -1,4 +1,5 @@
-//! `template_list`: the templates with their last rollouts and their drift.
+//! `template_list`: lists the templates, each with its last rollout and the rendered files that
+//! were changed locally on a node (drift).
 
 use crate::node_selector::nodes_matching_any;
 use crate::{Job, Run};

@@ -1,4 +1,5 @@
-//! `template_set` and `template_remove`.
+//! `template_set` and `template_remove`: create, replace and delete the templates from which nodes
+//! render files.
 
 use super::{NAME, find_template_from_params, name_param};
 use crate::error::check_param_range;
@@ -109,8 +110,9 @@ fn parse_template_file(path: &str, given: &Value) -> Result<TemplateFile, String
     Ok(file)
 }
 
-/// Only parses the texts, because compiling evaluates constants and can take minutes. It uses a
-/// thread of its own, because a long expression needs a deep stack.
+/// Checks the Jinja syntax of the template's files. The files are parsed but not compiled, because
+/// compiling evaluates constants and can take minutes. The parser runs on its own thread, because a
+/// long expression needs a deep stack.
 fn check_syntax(template: &Template) -> Result<(), RpcError> {
     let parse = |(path, file): (&String, &TemplateFile)| {
         minijinja::machinery::parse(&file.text, path, Default::default()).map(drop).map_err(
@@ -169,8 +171,8 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
     Ok(template)
 }
 
-/// The checks that only an authorized caller may cause. Two templates may have the same path only
-/// on different nodes.
+/// Checks the template's syntax, and that no other template writes the same file path on any of its
+/// nodes. These checks are expensive, so they run only after the caller has been authorized.
 fn check_syntax_and_conflicts(state: &State, params: &Params) -> Result<(), RpcError> {
     let template = parse_template(params)?;
     check_syntax(&template)?;

@@ -1,4 +1,5 @@
-//! `token_create`, `token_list` and `token_revoke`.
+//! `token_create`, `token_list` and `token_revoke`: manage the API tokens with which programs log
+//! in.
 
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run, users};
@@ -19,7 +20,8 @@ const USER: Param =
     Param::optional("username", ParamType::UserName, "the token's user (default: the caller)");
 const NAME: Param = Param::mandatory("name", ParamType::Name, "the token's name, such as ci");
 
-/// Users manage their own tokens, and administrators all.
+/// The base declaration of the token jobs. Every user may call them for their own tokens, and
+/// administrators for the tokens of any user.
 const BASE: JobDeclaration = JobDeclaration {
     group: "users",
     users: &[],
@@ -81,7 +83,8 @@ pub(crate) static REVOKE: Job = Job {
     run: |run| Box::pin(async move { token_revoke(&run) }),
 };
 
-/// Whether a call would give somebody a new way to log in, which an API token may not do.
+/// Whether the job would create a token or set a password, directly or through a schedule. A caller
+/// who logged in with an API token may not submit such a job.
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
         "token_create" | "user_passwd" => true,
@@ -99,7 +102,8 @@ fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The user whose token the call is about.
+/// Returns the token's owner: the parameter `username`, or else the caller. Only administrators may
+/// name another user.
 fn resolve_token_owner<'a>(
     state: &State,
     caller: &'a str,
@@ -121,7 +125,8 @@ fn valid_tokens<'a>(
     state.api_tokens.iter().filter(move |(_, it)| it.is_valid(now)).map(|(id, it)| (&**id, it))
 }
 
-/// Returns the token's lifetime in seconds, where 0 is for ever.
+/// Validates a request for a new token, and returns the token's lifetime in seconds. A lifetime of
+/// 0 means that the token never expires.
 fn check_new_token(
     state: &State,
     caller: CallingUserAndTime<'_>,
@@ -169,7 +174,8 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
     let ttl_s = check_new_token(&state, run.caller_and_time(), run.params())?;
     let user = resolve_token_owner(&state, run.caller(), run.params())?;
     users::forbid_others_changing_root(run, user)?;
-    // The read makes the plan stale if the account is disabled or replaced meanwhile.
+    // Add the user's entry to the read set, so that the job function runs again if the account is
+    // disabled or replaced before the token is committed.
     run.last_change_revision(&users::user_path(user));
     let id: String =
         run.secrets().derive("api token id", "").hash.chars().take(ID_DIGITS).collect();
@@ -207,7 +213,8 @@ fn find_token_to_revoke<'a>(
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;
     let name = name_param(params);
-    // A token that has expired only by a wrong clock would work again, so it counts too.
+    // Include expired tokens. A token that only looks expired because the clock is wrong would work
+    // again once the clock is corrected, so it must be revocable.
     let own = || state.api_tokens.iter().filter(|(_, token)| token.user == user);
     let names = own().map(|(_, token)| token.name.as_str());
     let named = own().filter(|(_, token)| token.name == name);

@@ -1,7 +1,8 @@
 //! Jobs about users and groups, and the lookups and password handling that they share.
 //!
-//! Password hashes are not stored in the configuration. Each new password increments
-//! `users/<name>/credential`, which creates a config revision and invalidates the user's tokens.
+//! Password hashes are not stored in the configuration. Each new password increments the counter
+//! `users/<name>/credential` instead, which creates a config revision and invalidates the user's
+//! tokens.
 
 pub mod api_tokens;
 pub mod group_create;
@@ -113,7 +114,7 @@ pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
     }
 }
 
-/// Users in a group, by name.
+/// The names of the users who are in the group.
 pub(crate) fn users_in_group(state: &State, group: &str) -> Vec<String> {
     let users = config_section_entries(state, "users");
     users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any_group(u, &[group])).collect()

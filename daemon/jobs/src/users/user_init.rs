@@ -56,7 +56,8 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     let hash =
         credential.and_then(|credential| credential.one_time_hash(run.caller_and_time().now));
     if hash != Some(&hex_sha256(given)) {
-        // Use the same message for every cause, because the caller is not authenticated.
+        // Return the same error for a wrong, used or expired secret. The caller is not
+        // authenticated, and must not learn which case applies.
         return Err(JobError::Declined(
             "the one-time secret is wrong, used or too old; ask an administrator for user_passwd"
                 .to_owned(),

@@ -19,7 +19,8 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
-/// The switch sends a whole segment to each standby, which must not delay the first writes.
+/// Delay between a promotion and the `pg_switch_wal()` that follows it. That call sends a whole WAL
+/// segment to each standby, which would slow the new primary's first writes.
 const SEGMENT_SWITCH_DELAY: Duration = Duration::from_secs(3);
 const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -108,7 +109,8 @@ impl PostgresAgent {
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
-        // Data that was found stale must not add WAL to a timeline that has gone on.
+        // Skip crash recovery if the data is stale, which a raft id of 0 marks. Recovery would
+        // write WAL on a timeline that another primary has continued.
         let is_stale = self.rules.metadata.raft_id == 0;
         if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
             crash_recovery::run(&self.directory, &self.programs, pipes);
@@ -117,19 +119,22 @@ impl PostgresAgent {
         self.server.start_as_standby(&self.directory, &self.programs, input, &control)
     }
 
-    /// Each timeline has its own copy of the current WAL segment, and PostgreSQL removes WAL only
-    /// by segment number. Without this switch, a quiet database would grow with each election.
+    /// Starts a new WAL segment shortly after a promotion.
+    ///
+    /// Each promotion copies the current segment to the new timeline, and PostgreSQL removes old
+    /// WAL only by segment number. An idle database would otherwise keep one more copy after each
+    /// failover.
     pub(super) fn switch_wal_after_promotion(&mut self, seen: &PostgresAgentObservation) {
         let is_primary = seen.last_poll_result().is_some_and(|poll| !poll.in_recovery);
         if self.promoted.take_if(|at| is_primary && at.elapsed() > SEGMENT_SWITCH_DELAY).is_some() {
-            // After an error, the segment is left when it is full.
+            // Ignore errors. PostgreSQL starts a new segment anyway once this one is full.
             let _ = self.execute_sql("SELECT pg_switch_wal()");
         }
     }
 
     fn copy_partial_segments_once(&mut self) {
         if self.segment_copy.is_none() {
-            // The copy takes a moment, and the database need not wait for it.
+            // Copy the partial WAL segments in a thread, so that the agent is not blocked.
             let data = self.directory.data.clone();
             self.segment_copy = Some(std::thread::spawn(move || {
                 timeline_files::copy_partial_segments(&data);
@@ -169,13 +174,17 @@ impl PostgresAgent {
         Ok(())
     }
 
-    /// A shutdown waits for the archiver. After `db_stop` that gets a last commit into the archive.
-    /// A switchover must not wait for the store, and leaves the WAL to the next primary.
+    /// Prepares WAL archiving for a server shutdown, which waits for the archiver.
+    ///
+    /// For `db_stop`, this writes a final commit, so that the archive can be restored up to the
+    /// time of the stop. For a switchover, it suspends archiving, so that a slow backup store
+    /// causes no delay. The next primary archives the remaining WAL.
     fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentInput) {
         if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
             return;
         }
-        // After an error, the stop only takes longer, or the last moment cannot be restored.
+        // Ignore errors. At worst the shutdown is slower, or a restore cannot reach the time of the
+        // stop.
         if input.spec.running {
             let _ = self.write_config(input, self.settings.clone(), WalArchiveMode::Keep);
         } else {
@@ -194,7 +203,8 @@ impl PostgresAgent {
         }
         let was_sending = matches!(self.archive_mode, Some(WalArchiveMode::Send(..)));
         if was_sending && self.archive_mode.as_ref() != Some(&archive_mode) {
-            // A push to a store that hangs would block the archiver.
+            // Kill any upload that uses the old archive settings. If that backup store hangs, the
+            // upload would block PostgreSQL's archiver.
             self.server.kill_by_program("pgbackrest");
         }
         self.archive_mode = Some(archive_mode);
@@ -218,7 +228,8 @@ impl PostgresAgent {
         Ok(())
     }
 
-    /// Shortens the shutdown, and makes a standby record its final position for `pg_rewind`.
+    /// Runs a checkpoint before the server is stopped. The checkpoint shortens the shutdown, and
+    /// makes a standby record its final WAL position, which `pg_rewind` needs.
     fn checkpoint_before_stop(&mut self, input: &PostgresAgentInput, pipes: &mut AgentDaemonPipes) {
         if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
             return;

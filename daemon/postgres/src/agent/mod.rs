@@ -1,7 +1,8 @@
-//! The agent's loop: it observes PostgreSQL, asks the rules for an action, and performs it.
+//! The main loop of the agent, the process that supervises one PostgreSQL instance. It observes the
+//! server, asks the rules for an action, and performs it.
 //!
-//! The agent outlives its daemon, and then ends with its PostgreSQL. The next daemon's agent kills
-//! it and adopts the running server.
+//! If the daemon exits, the agent keeps running until PostgreSQL stops. A restarted daemon starts a
+//! new agent, which kills the old agent and adopts the running server.
 
 mod actions;
 
@@ -45,15 +46,18 @@ struct PostgresAgent {
     saved_metadata: PostgresDataMetadata,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
-    /// Whether an ordinary session has ended on the running server, which may be full.
+    /// Whether the agent's ordinary SQL session was lost since the server started. The server may
+    /// be at `max_connections`, so the agent then uses a replication connection.
     has_session_ended: bool,
     settings: ReplicationSettings,
-    /// The revision in the configuration file that this agent wrote last.
+    /// The revision of the database's configuration that this agent last wrote to
+    /// `postgresql.conf`.
     written_revision: Option<u64>,
-    /// The archive mode in that file.
+    /// The WAL archive mode that this agent last wrote to `postgresql.conf`.
     archive_mode: Option<WalArchiveMode>,
     archiver: WalArchiverMonitor,
-    /// The last checkpoint, with its `psql` while it runs.
+    /// The generation number of the last requested checkpoint, and the `psql` process that executes
+    /// it. The process is `None` once the checkpoint is done.
     checkpoint: Option<(u64, Option<Child>)>,
     primary_check: PrimaryReadinessCheck,
     ready_primary: Option<PrimaryReadinessCheckResult>,
@@ -82,7 +86,8 @@ pub(crate) fn run_agent() -> Result<(), String> {
         pipes.send(PostgresInstanceStatus {
             revision: spec.revision,
             epoch: spec.failover.epoch,
-            // The data may only be out of reach, so no election may take it for lost.
+            // Report that the data exists, because it may only be inaccessible for now. A failover
+            // election must not treat it as lost.
             has_data: true,
             role: PostgresInstanceRole::Failed,
             error: Some(error),
@@ -163,14 +168,16 @@ impl PostgresAgent {
         let seen = self.observe(&input, pipes.received);
         let action = self.rules.next_action(&input.spec, &seen);
         if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
-            // Any write may hang now, and clients must not find the old primary meanwhile.
+            // Kill PostgreSQL before saving the metadata. That write may hang on the failed disk,
+            // and clients must not reach the old primary in the meantime.
             self.server.kill_postgres_processes();
         }
         let saved = self.save_metadata();
         let mut status = self.status(&input, &seen);
         if let Err(error) = &saved {
             status = PostgresInstanceStatus { report: None, error: Some(error.clone()), ..status };
-            // A primary that has its standbys works on, although its metadata is behind.
+            // Failing to save the metadata marks the instance as failed, unless it is stopped or is
+            // a working primary. A primary can keep serving with outdated metadata.
             if status.role != PostgresInstanceRole::Primary
                 && status.role != PostgresInstanceRole::Stopped
             {
@@ -188,7 +195,8 @@ impl PostgresAgent {
         if self.rules.needs_primary_check {
             self.primary_check.start_if_idle(&self.directory, &self.programs, &input);
         }
-        // A server must stop even if its disk takes no more writes.
+        // Skip the action if the metadata could not be saved. A stop is the exception, because it
+        // must also work on a disk that rejects writes.
         let is_stop = |action: &PostgresAgentAction| {
             matches!(action, PostgresAgentAction::StopFast | PostgresAgentAction::StopImmediately)
         };
@@ -217,14 +225,15 @@ impl PostgresAgent {
         is_done
     }
 
-    /// Follows changes that leave the role alone: new parameters, or the primary's new address.
+    /// Rewrites the server's configuration after changes that do not affect its role, such as new
+    /// parameters or a new address of the primary.
     fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &PostgresAgentObservation) {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
             || self.archive_mode != Some(WalArchiveMode::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
-            // A failure shows at the next action that writes the file.
+            // Ignore errors. The next action that writes the configuration reports them.
             let _ = self.apply_replication_settings(input, self.settings.clone());
         }
     }
@@ -353,7 +362,8 @@ impl PostgresAgent {
         let (_, scanned) = self.set_aside;
         if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
             let found = self.directory.list_obsolete_directories();
-            // Old data goes only while the data that has replaced it is in use.
+            // Delete expired copies of old data directories only while the current data works, that
+            // is, on a standby or a writable primary.
             let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
             let may_remove = is_in_use && !input.spec.failover.held;
             for (path, _) in found.iter().filter(|(_, has_expired)| *has_expired && may_remove) {
@@ -373,7 +383,8 @@ impl PostgresAgent {
             pid: self.server.running_pid(),
             directory: self.directory.root.clone(),
             error,
-            // Whole MiB change less often, so fewer statuses are sent.
+            // Round the disk space down to MiB, so that small changes do not cause a status
+            // message.
             disk_bytes: self
                 .disk
                 .latest_disk_space()

@@ -17,7 +17,8 @@ use tiebeam_devices::device_selector::json_array_strings;
 use tokio::io::AsyncReadExt;
 
 const MULTIPART: &str = "MultipartHttpPushUri";
-/// The older upload method. The body is only the file, from which the BMC determines the target.
+/// The UpdateService property for Redfish's older upload method. The request body is only the image
+/// file, from which the BMC determines the component to update.
 const PLAIN: &str = "HttpPushUri";
 const CHUNK_BYTES: usize = 1 << 16;
 

@@ -98,7 +98,8 @@ async fn run_ipmitool(
     command.args(["-H", &address.ip().to_string(), "-p", &address.port().to_string()]);
     // Pass the password in the environment, because all users can see the arguments.
     command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(args);
-    // A login and one command are several exchanges, each of which may be slow.
+    // Allow a multiple of the response timeout, because one `ipmitool` call needs several round
+    // trips to log in and run its command.
     let limit = conversation.response_timeout().max(EXCHANGES * Duration::from_secs(wait_s.into()));
     subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await
 }
@@ -113,7 +114,7 @@ async fn read_power_state(
     let others = CIPHERS.into_iter().filter(|cipher| Some(*cipher) != pinned);
     let mut ended = SubprocessOutput::default();
     for cipher in pinned.into_iter().chain(others) {
-        // Only with -v does ipmitool say at which step a login failed.
+        // Pass `-v`, because only then does ipmitool report the step at which a login failed.
         ended = run_ipmitool(conversation, cipher, &["-v", "chassis", "power", "status"]).await?;
         let mut lines = ended.output.lines();
         let word = lines.find_map(|line| line.trim().strip_prefix("Chassis Power is "));

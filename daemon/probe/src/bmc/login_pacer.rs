@@ -44,7 +44,8 @@ pub struct BmcLoginPacer {
     /// Fingerprint of the last credential that the BMC accepted. Storing the same credential again
     /// gives it a new revision, and the fingerprint shows that it has worked before.
     accepted: Option<BmcCredentialHash>,
-    /// Whether the first credential that this process tries is known to have worked before.
+    /// Whether the first credential that this process tries has worked on this BMC in an earlier
+    /// process. Its first denials then cause only short pauses.
     pub is_first_proven: bool,
     /// The delay after which the last denied login should be retried once within the same
     /// operation.

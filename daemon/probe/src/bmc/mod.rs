@@ -33,7 +33,8 @@ use tiebeam_devices::device_config::{
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
 
-/// The maximum pause after a denied login, if the next request is to power a machine on.
+/// The longest time for which an earlier denied login blocks a power-on request. Other requests may
+/// be blocked for minutes.
 const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
 /// Default response timeout in seconds. `bmc.answer_s` overrides it.
 const ANSWER_S: u16 = 10;

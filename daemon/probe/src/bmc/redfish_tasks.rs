@@ -9,7 +9,8 @@ use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
-/// Number of the newest tasks or jobs that are read from one list. Each costs a request.
+/// Maximum number of tasks or jobs that are read from one Redfish collection, newest first. Each
+/// one costs an HTTP request.
 const TASKS_MAX: usize = 12;
 
 /// Reads the task at a path, or otherwise the Redfish job with the same id.

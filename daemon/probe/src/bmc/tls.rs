@@ -29,7 +29,8 @@ pub struct UntrustedTlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The pin of the peer's public key.
     pub key: String,
-    /// Whether `bmc.authority` signed the certificate for this address.
+    /// Whether the certificate is valid for this host and is signed by the CA that is configured in
+    /// `bmc.authority`.
     pub is_ca_signed: bool,
 }
 

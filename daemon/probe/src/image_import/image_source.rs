@@ -23,9 +23,9 @@ const PAGES_MAX: usize = 1000;
 pub enum ImageSource {
     /// The directory `images.folder`, with symlinks resolved.
     Folder(PathBuf),
-    /// A source from which every fetch fails. It replaces a plain HTTP server when an import looks
-    /// for related files, because files without a known checksum must not be fetched over plain
-    /// HTTP.
+    /// A source from which every fetch fails. An import over plain HTTP uses it for the files that
+    /// accompany a package, such as descriptions. Those files have no known checksum, so they must
+    /// not be fetched without TLS.
     Empty,
     /// A web server. File names are URLs.
     Web(Client),

@@ -94,7 +94,7 @@ async fn list_package_files(source: &ImageSource, folder: &str) -> Result<Vec<St
         dell_catalog_import::is_catalog_name(name) || is_package && !sidecars.contains(name)
     });
     names.sort();
-    // A folder often has one catalog twice, plain and compressed.
+    // Skip `catalog.xml.gz` if the folder also has the uncompressed `catalog.xml`.
     names.dedup_by(|later, first| {
         dell_catalog_import::has_xml_extension(first) && later.trim_end_matches(".gz") == first
     });

@@ -22,7 +22,8 @@ const GREETING: &str = "tiebeam-logged-in\n";
 /// The host alias in a temporary known-hosts file that contains one pinned host key.
 const ALIAS: &str = "device";
 
-/// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
+/// The preferred ssh key exchange algorithm. It needs a sixth of the client's CPU time compared
+/// with OpenSSH's default.
 const CHEAP_EXCHANGE: &str = "curve25519-sha256";
 /// The site's ssh configuration of a host is cached for this long.
 const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);

@@ -119,7 +119,8 @@ impl VcenterSession {
         }
     }
 
-    /// The id of one of vCenter's managers, or of its root folder.
+    /// The id of a managed object in vCenter's `ServiceContent`, such as `sessionManager` or
+    /// `rootFolder`.
     pub fn service_object_id(&self, name: &str) -> String {
         SoapXmlFragment(&self.service_content).find_first(name).sanitized_text()
     }

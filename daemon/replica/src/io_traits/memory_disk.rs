@@ -119,7 +119,8 @@ impl MemFile {
         self.bytes.resize(len, 0);
     }
 
-    /// The bytes that no search has covered yet, with `overlap` bytes before them.
+    /// The file's content from the first byte that changed since the last search, preceded by
+    /// `overlap` earlier bytes. Empty if nothing has changed.
     fn bytes_changed_since_search(&self, overlap: usize) -> &[u8] {
         let from =
             if self.searched_len < self.bytes.len() { self.searched_len } else { return &[] };

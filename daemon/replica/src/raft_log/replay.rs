@@ -1,8 +1,8 @@
 //! Replays valid records into the log's entries and hard state.
 //!
-//! `scan` supplies the records, and this module does no I/O. An entry at an existing index replaces
-//! the log from that index on, as when a new raft leader overwrites entries. The replaced entries
-//! are never erased on disk.
+//! `segment_scan` supplies the records, and this module does no I/O. An entry at an existing index
+//! replaces the log from that index on, as when a new raft leader overwrites entries. The replaced
+//! entries are never erased on disk.
 
 use super::segment_format::{RaftLogRecordKind, RaftSegmentLink, decode_hard_state};
 use crate::log_types::{HardState, LogPosition, RaftLogEntry};
@@ -15,7 +15,8 @@ pub(crate) struct RaftLogReplayState {
     pub floor: LogPosition,
     pub entries: Vec<RaftLogEntry>,
     pub hard_state: HardState,
-    /// Whether a link record has been replayed. The first one determines where the log begins.
+    /// Whether the first record of any segment (its link record) has been replayed. The oldest
+    /// segment's link record determines where the log begins.
     started: bool,
 }
 

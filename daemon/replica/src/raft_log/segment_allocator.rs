@@ -1,8 +1,8 @@
 //! Preallocates segments, either by filling a new file with zeros or by recycling a compacted
 //! segment.
 //!
-//! A segment is created as `spare-…` and renamed to `seg-…` only when both of its heads are
-//! durable. A `seg-…` file without a readable head is therefore always corrupt, and never the
+//! A segment is created as `spare-…` and renamed to `seg-…` only when both copies of its header are
+//! durable. A `seg-…` file without a readable header is therefore always corrupt, and never the
 //! result of a crash. Only the log writer uses this module.
 
 use super::segment_format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, RaftSegmentHeader};
@@ -18,7 +18,8 @@ const FILL_BYTES: usize = 1 << 20;
 /// pages) as large as the writes, and ext4 walks all blocks of a folio at each later append and
 /// sync.
 static ZEROS: [u8; 16 << 10] = [0; _];
-/// Maximum number of spare files. Further ones are removed.
+/// Maximum number of compacted segment files that are kept for reuse (spares). Further ones are
+/// deleted.
 const SPARES_MAX: usize = 2;
 
 /// A segment file whose headers are written, but which has no records yet.
@@ -69,7 +70,7 @@ impl RaftSegmentAllocator {
         }
     }
 
-    /// Takes over a segment that was ready before the node started.
+    /// Queues an empty segment that was preallocated before the node restarted.
     pub(crate) fn adopt_prepared_segment(&mut self, prepared: PreallocatedRaftSegment) {
         self.ready.push_back(prepared);
     }

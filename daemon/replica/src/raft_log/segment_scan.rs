@@ -1,9 +1,10 @@
 //! Scans the segments of a log and distinguishes valid entries, a torn tail and corruption.
 //!
-//! The scan is read-only, and is called by [`super::Log::open`] and [`super::verify`]. An invalid
-//! record after the durable watermark in the segment's head is a torn tail. One before the
-//! watermark is corruption. A segment is fully durable before its successor's first record is
-//! written. That record, the link, stores the segment's end offset and last checksum.
+//! The scan is read-only, and is called by [`super::RaftLogWriter::open`] and [`super::verify`]. A
+//! segment's header stores the offset up to which its records are durable (the watermark). An
+//! invalid record after the watermark is a torn tail, and one before it is corruption. A segment is
+//! fully durable before the next segment's first record is written. That record, the link, stores
+//! the earlier segment's end offset and last checksum.
 
 use super::replay::RaftLogReplayState;
 use super::segment_format::{

@@ -98,8 +98,8 @@ pub enum RaftNodeInput {
         /// Whether the peer received the snapshot.
         delivered: bool,
     },
-    /// Sets whether this node may become leader. A node that lacks acknowledged history records
-    /// must not become leader.
+    /// Sets whether this node may become leader. The daemon forbids it while the node lacks job
+    /// history records that the cluster has acknowledged.
     Electable(bool),
     /// Sets how far this node's election priority is above the default. The node denies its vote to
     /// a candidate with a lower priority, unless the candidate has more log entries. So this node

@@ -1,7 +1,7 @@
-//! Raft's in-memory storage: the entries since the last compaction, at most a snapshot interval.
+//! Raft's in-memory storage. It holds the log entries since the last compaction.
 //!
 //! Entries are stored here before they are on disk, because raft reads them immediately. The node
-//! reports to raft separately which ones are persisted. Only [`super::Node`] uses this.
+//! reports to raft separately which ones are persisted. Only [`super::RaftNode`] uses this.
 
 use crate::log_types::{EntryKind, HardState, LogPosition, RaftLogEntry};
 use crate::membership::Membership;

@@ -20,7 +20,8 @@ impl RaftNode {
         !self.is_leader() || log.committed >= self.last_proposed.min(log.last_index())
     }
 
-    /// The members that have committed entries, but have not been sent the commit index for them.
+    /// The followers that have stored entries which are now committed, but have not yet been sent a
+    /// commit index that covers them.
     pub fn peers_lacking_commit(&self) -> impl Iterator<Item = u64> {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;

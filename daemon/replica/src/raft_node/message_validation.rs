@@ -1,7 +1,7 @@
 //! Validates peers' messages, and drops those on which raft would panic.
 //!
-//! The functions are pure, and [`super::Node`] calls them for every message. The caller has already
-//! authenticated the sender.
+//! The functions are pure, and [`super::RaftNode`] calls them for every message. The caller has
+//! already authenticated the sender.
 
 use crate::membership::decode_change;
 use raft::eraftpb::{EntryType, Message, MessageType};

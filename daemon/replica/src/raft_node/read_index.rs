@@ -1,9 +1,9 @@
-//! Linearizable reads: many waiting reads share one round of the read index.
+//! Linearizable reads. All waiting reads share one read index request to raft, called a round.
 //!
-//! Raft silently drops a read index request if there is no leader, if a new leader has committed
-//! nothing yet, or if messages are lost. A round that times out is therefore retried under a new
-//! number, and a read that has waited too long fails with its ticket. Leader leases are never used.
-//! This module only does the bookkeeping, and [`super::Node`] sends the requests.
+//! Raft silently drops such a request if there is no leader, if a new leader has committed nothing
+//! yet, or if messages are lost. A round that times out is therefore retried under a new number,
+//! and a read that has waited too long fails. Leader leases are never used. This module only does
+//! the bookkeeping, and [`super::RaftNode`] sends the requests.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -27,7 +27,8 @@ impl RaftNode {
             let snapshot = ready.snapshot().clone();
             self.install_snapshot(snapshot, &mut batch);
         }
-        // 3. Entries must be readable before `advance`.
+        // 3. Append the new entries to the in-memory storage. Raft expects to find them there from
+        // `advance_append_async` on.
         let entries = ready.take_entries();
         batch.entries = entries.iter().map(memory_storage::from_raft_entry).collect();
         self.raw.mut_store().append(entries);

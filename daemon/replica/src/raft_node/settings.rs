@@ -69,8 +69,9 @@ impl RaftNodeSettings {
         self.election_tick + extra
     }
 
-    /// The number of different election timeouts. It is just large enough that two nodes rarely
-    /// collide, because a longer timeout means more time without a leader.
+    /// The width, in ticks, of the range from which the election timeout is drawn. The range is
+    /// just wide enough that two nodes rarely draw the same timeout, because a longer timeout means
+    /// more time without a leader.
     fn election_jitter_ticks(&self) -> usize {
         self.election_tick.div_ceil(2)
     }

@@ -138,7 +138,8 @@ fn own_host_names(engine: &Engine) -> Vec<String> {
     hosts
 }
 
-/// Whether the certificate omits one of `hosts`. Clients that connect to that host would reject it.
+/// Whether the certificate omits one of `hosts`. Clients that connect to an omitted host would
+/// reject the certificate.
 fn certificate_lacks_any_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     hosts.iter().any(|host| {
         let name = match host.parse::<IpAddr>() {

@@ -51,8 +51,8 @@ pub struct ServedCertificate {
     pub mode: ClientCertMode,
 }
 
-/// Selects the certificate to present to clients: the site certificate in the configuration, or
-/// otherwise the node's own certificate.
+/// Selects the certificate to present to clients: the one that the operator installed in the
+/// configuration, or otherwise the node's own certificate.
 ///
 /// # Errors
 /// A file or the stored key cannot be read.
@@ -221,7 +221,7 @@ pub async fn reload_on_ssl_changes(engine: Arc<Engine>, mut served: Option<u64>)
     }
 }
 
-/// The warning for a certificate from another CA.
+/// The warning for a certificate that the cluster's own CA did not issue.
 const FOREIGN_CA_WARNING: &str = "\
     clients that trust only the cluster's ca.crt refuse this certificate: give them its CA \
     certificate";
@@ -374,9 +374,9 @@ fn not_yet_valid_warning(
     )
 }
 
-/// Warns about members that the site certificate does not cover, because they joined after
-/// `cert_update` or were restored at another address. Clients reject such a member, so they all
-/// lose access if it becomes the master.
+/// Warns about members that the operator's certificate (installed by `cert_update`) does not cover,
+/// because they joined later or were restored at another address. Clients reject such a member, so
+/// they all lose access if it becomes the master.
 fn uncovered_hosts_warning(state: &State) -> Option<String> {
     let certificate = state.config.redacted_value(&path(&["ssl", "certificate"]))?;
     let address = |node: &u32| {

@@ -1,4 +1,6 @@
-//! Compares the stored files and their copies with State, and queues those that differ.
+//! Periodically compares the bucket files on this node's disk with the list in the replicated
+//! state, and queues those that differ for `bucket_sync`. The scan covers both the file store and
+//! the copies in `files.folder`.
 //!
 //! Sizes are compared first, so that missing files are fetched at once after a start. A file is
 //! hashed once after a start, after each change, and once a day.
@@ -12,7 +14,8 @@ use tiebeam_core::bucket_files::{self, BucketFile};
 use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
-/// The pause grows with the number of files, so that an idle node stays idle.
+/// The pause between scans grows by this much per file, so that scanning many files does not keep
+/// an idle node busy.
 const SCAN_INTERVAL_PER_FILE: Duration = Duration::from_millis(2);
 const REHASH_INTERVAL: Duration = Duration::from_secs(86_400);
 
@@ -66,7 +69,8 @@ fn scan(engine: &Engine) {
     });
 }
 
-/// Removes the temporary files of the last run. Call it before the node takes requests.
+/// Removes the partly transferred files that the previous daemon process left behind. Call this
+/// before the node accepts requests.
 pub fn remove_unfinished_transfers(engine: &Engine) {
     let copies = bucket_folder(engine).map_or(Ok(()), |folder| folder.remove_incoming_files());
     if let Err(error) = engine.file_store.remove_incoming_files().and(copies) {

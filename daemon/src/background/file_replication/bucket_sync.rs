@@ -1,7 +1,8 @@
-//! Brings this node's disk in line with State's list of bucket files, one path at a time.
+//! Synchronizes this node's disk with the list of bucket files in the replicated state, one path at
+//! a time.
 //!
-//! A path is up to date when the store has its bytes and `files.folder` has its copy, or when it is
-//! not listed and has no copy.
+//! A listed path is up to date when the file store has its content and the directory `files.folder`
+//! has a copy for local programs. An unlisted path is up to date when it has no such copy.
 
 use super::fetch::{self, FILE_ROUTE, FileReplicationError};
 use crate::cluster::lock;
@@ -20,21 +21,22 @@ use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 const CONCURRENT_PATHS_MAX: usize = 4;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Held while State is read and names in `files.folder` are changed accordingly. A slow task can
-/// therefore not undo what a newer State has asked for.
+/// A task holds this lock while it reads the replicated state and then creates or removes entries
+/// in `files.folder`. A slow task therefore cannot undo a change that was made for a newer state.
 static FOLDER_LOCK: Mutex<()> = Mutex::new(());
 
 pub fn bucket_folder(engine: &Engine) -> Option<BucketCopyDirectory> {
     engine.settings.load().files.folder.as_deref().map(BucketCopyDirectory::in_files_folder)
 }
 
-/// Whether a file has a copy in `files.folder`.
+/// Whether the bucket file at `path` should have a copy in `files.folder`. Only plug-in archives
+/// get none.
 pub(super) fn needs_folder_copy(path: &str) -> bool {
     bucket_files::bucket_of(path) != PLUGIN_BUCKET
 }
 
-/// Returns when this node has caught up, or false if it stops first. An older State would remove
-/// the copies of newer files.
+/// Waits until this node has caught up with the log. Returns false if the node stops first. Syncing
+/// against an outdated state would remove the copies of newer files.
 pub(super) async fn wait_until_caught_up(engine: &Engine) -> bool {
     while !engine.cluster.is_caught_up() {
         if !engine.sleep_unless_stopped(CATCH_UP_POLL_INTERVAL).await {
@@ -44,8 +46,9 @@ pub(super) async fn wait_until_caught_up(engine: &Engine) -> bool {
     true
 }
 
-/// Removes the copies that State does not list with these bytes. They may belong to an earlier,
-/// private bucket of that name.
+/// Removes the files in a bucket's directory that the replicated state does not list, or lists with
+/// other content. Called before the directory becomes public, because such files may be left over
+/// from an earlier, private bucket with the same name.
 fn remove_outdated_copies(
     engine: &Engine,
     state: &State,
@@ -64,7 +67,8 @@ fn remove_outdated_copies(
     result
 }
 
-/// Creates and removes the buckets' directories, and sets their modes. It blocks.
+/// Creates and removes the buckets' directories, and sets their permissions. This function does
+/// blocking I/O.
 pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
     let state = engine.applied.state();
@@ -110,7 +114,8 @@ fn write_folder_copy(
     }
     let staged = folder.stage_copy(engine.file_store.open(&digest)?)?;
     let _guard = lock(&FOLDER_LOCK);
-    // If the file has changed meanwhile, its path is queued again.
+    // Install the copy only if the file is still listed with this content. Any change has queued
+    // the path again.
     if expected_file_content(engine, path) == Some(content) {
         folder.rename_staged_copy(&staged, path)?;
         engine.file_store.verified.mark_intact(&target, &digest);
@@ -147,7 +152,9 @@ async fn fetch_or_remove_file(
     updated.await.map_err(io::Error::from).flatten().map_err(FileReplicationError::Write)
 }
 
-/// Does the pending work for a path. It must not be cancelled, because the path has left the queue.
+/// Fetches, copies or removes the bucket file at `path`, if the path is queued or its last sync
+/// failed. The future must not be cancelled, because it has by then taken the path out of the
+/// queue.
 pub async fn sync_path(engine: Arc<Engine>, path: Arc<str>) {
     let _permit = engine.pending_files.paths.acquire(&path).await;
     let is_pending = {
@@ -176,7 +183,7 @@ fn buckets_section_revision(state: &State) -> Option<u64> {
     state.config.get_by_segments(&[SECTION]).map(|section| section.revision())
 }
 
-/// Works through the queued paths until the node stops.
+/// Syncs the queued bucket files to this node's disk until the node stops.
 pub async fn run_bucket_sync(engine: Arc<Engine>) {
     if !wait_until_caught_up(&engine).await {
         return;
@@ -190,7 +197,8 @@ pub async fn run_bucket_sync(engine: Arc<Engine>) {
         let newest = buckets_section_revision(&engine.applied.state());
         if std::mem::replace(&mut revision, newest) != newest {
             let engine = engine.clone();
-            // `problems` reports an error.
+            // The result can be ignored. An error is stored in `folder_error` and reported as a
+            // health problem.
             let _ = tokio::task::spawn_blocking(move || sync_bucket_directories(&engine)).await;
         }
         {

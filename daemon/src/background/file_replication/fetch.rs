@@ -1,4 +1,4 @@
-//! Gets a file into this node's store, from any member that has it intact.
+//! Downloads a file into this node's file store, from any member that has an intact copy.
 
 use super::with_file_store;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
@@ -11,20 +11,24 @@ use tiebeamd_store::keyed_limiter::KeyedPermit;
 use tokio::sync::Semaphore;
 
 const LARGE_FILE_BYTES: u64 = 4 << 20;
-/// Logins and commands need blocking threads too, so large files get only two of them.
+/// Limits the hashing of large files to two at a time, because logins and commands need threads
+/// from the blocking pool too.
 static LONG_HASHES: Semaphore = Semaphore::const_new(2);
 
-/// A peer request for the chunks of a stored file.
+/// A peer endpoint that serves a stored file in chunks: its name in the URL path, and its chunk
+/// size.
 #[derive(Clone, Copy, Debug)]
 pub struct FileChunkEndpoint {
     pub name: &'static str,
     pub chunk_bytes: usize,
 }
 
-/// Released versions know only this route, and expect chunks of this size.
+/// The endpoint for firmware images. Older daemon versions have no other endpoint, and expect
+/// chunks of this size.
 pub const IMAGE_ROUTE: FileChunkEndpoint =
     FileChunkEndpoint { name: "image", chunk_bytes: 4 << 20 };
-/// Its chunks are smaller, because many transfers may run at once.
+/// The endpoint for bucket files and plug-ins. Its chunks are smaller than those of images, because
+/// many transfers may run at once.
 pub const FILE_ROUTE: FileChunkEndpoint =
     FileChunkEndpoint { name: "file", chunk_bytes: 512 << 10 };
 
@@ -49,12 +53,14 @@ impl From<io::Error> for FileReplicationError {
     }
 }
 
-/// Whether the disk stays above its minimum of free space with `bytes` more.
+/// Whether the data directory's disk would still have its minimum of free space after `bytes` are
+/// written.
 pub fn has_room_for(engine: &Engine, bytes: u64) -> bool {
     engine.space.has_room_for(&engine.data, bytes, &engine.settings.load().disk)
 }
 
-/// Whether this node has every file of the newest State, as far as it knows without hashing.
+/// Whether this node stores every bucket file that the latest replicated state lists. Only sizes
+/// and the results of earlier hash checks are used, so nothing is hashed.
 pub async fn has_all_files(engine: &Engine) -> bool {
     let Ok(state) = engine.linearizable_state().await else { return false };
     let check = with_file_store(engine, move |store| {
@@ -66,8 +72,8 @@ pub async fn has_all_files(engine: &Engine) -> bool {
     check.await.unwrap_or(false)
 }
 
-/// Checks this node's copy. The blocking thread owns the permits, because a caller that goes away
-/// does not stop it.
+/// Returns whether this node's copy of a file is intact, and hands `permit` back. The blocking
+/// thread holds the permits during the check, because it keeps running if the caller is cancelled.
 async fn verify_local_file(
     engine: &Engine,
     content: FileDigestAndSize,
@@ -90,7 +96,8 @@ async fn verify_local_file(
     verified.await
 }
 
-/// Ensures that this node has an intact copy. `first` is the member to ask first.
+/// Ensures that this node's file store has an intact copy of a file, and downloads one if
+/// necessary. `first` is the member to ask first.
 pub async fn fetch_file_if_missing(
     engine: &Engine,
     content: FileDigestAndSize,
@@ -107,7 +114,8 @@ pub async fn fetch_file_if_missing(
         return Err(FileReplicationError::DiskFull);
     }
     let mut members = engine.cluster.other_members();
-    // Only the master hears from every member, so only there does silence mean that one is down.
+    // Skip offline members, but only on the master. Followers rarely hear from each other, so a
+    // follower cannot tell which members are down.
     members.retain(|member| !engine.is_master() || engine.cluster.is_online(*member));
     members.sort_by_key(|member| Some(*member) != first);
     for member in members {

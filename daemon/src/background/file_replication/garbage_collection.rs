@@ -1,4 +1,4 @@
-//! Deletes the stored files and unpacked plug-ins that State no longer names.
+//! Deletes the stored files and unpacked plug-ins that the replicated state no longer references.
 
 use super::with_file_store;
 use crate::background::output_replication::replicate::is_job_archived;
@@ -14,8 +14,9 @@ use tiebeam_devices::firmware::image::images_from_config;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// The time for which an unreferenced file stays. It exceeds the duration of any import or upload.
 const GRACE: Duration = Duration::from_secs(2 * 3600);
-/// The grace on a nearly full disk. Such a node takes no new files, so only an upload that was
-/// about to end can still need one.
+/// The shorter time for which an unreferenced file is kept on a nearly full disk. Such a node
+/// accepts no new files, so only an upload that was almost complete can still need an unreferenced
+/// file.
 const GRACE_ON_FULL_DISK: Duration = Duration::from_secs(600);
 
 /// The current configuration, and those that running jobs began with.
@@ -23,7 +24,8 @@ fn current_and_job_configs(state: &State) -> impl Iterator<Item = &ConfigTree> {
     std::iter::once(&state.config).chain(state.bases.values().map(|(_, base)| base))
 }
 
-/// The digests that State names, sorted.
+/// The sorted digests of all bucket files, firmware images and plug-in archives that the replicated
+/// state references.
 fn referenced_digests(state: &State) -> Vec<FileDigest> {
     let archives =
         current_and_job_configs(state).flat_map(plugin_archives).map(|archive| archive.sha256);
@@ -35,7 +37,8 @@ fn referenced_digests(state: &State) -> Vec<FileDigest> {
     digests
 }
 
-/// A version stays while a job of it may still run, even if nobody knows how that job is doing.
+/// Deletes unused plug-in versions, and the working directories of archived jobs. All versions are
+/// kept while any job's working directory exists, because that job may still be running.
 fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
     let folder =
         engine.settings.load().files.folder.as_deref().and_then(PluginFolder::open_existing);
@@ -50,7 +53,8 @@ fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
 
 pub async fn run_file_garbage_collection(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(SWEEP_INTERVAL).await {
-        // A node without a master may not know yet that one of its files has been listed.
+        // Delete nothing without a master. This node's state may then be outdated, and a file that
+        // looks unreferenced may have just been added to a bucket.
         if !engine.cluster.is_caught_up() || engine.cluster.online_leader().is_none() {
             continue;
         }

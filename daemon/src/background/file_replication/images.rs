@@ -43,7 +43,8 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
         if !engine.cluster.is_caught_up() {
             continue;
         }
-        // An archive may have left its bucket, and is then fetched by nothing else.
+        // Fetch the archives of installed plug-ins too. The bucket sync does not fetch an archive
+        // that has been deleted from its bucket.
         for archive in tiebeam_core::plugins::plugin_archives(&engine.applied.state().config) {
             if let Err(error) =
                 fetch::fetch_file_if_missing(&engine, archive, FILE_ROUTE, None).await

@@ -1,4 +1,5 @@
-//! Keeps on this node the files that State names: firmware images and the files of buckets.
+//! Replicates to this node the files that the replicated state references: firmware images, plug-in
+//! archives and bucket files.
 
 pub mod bucket_scan;
 pub mod bucket_sync;

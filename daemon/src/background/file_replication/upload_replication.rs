@@ -1,5 +1,6 @@
-//! The two steps of an upload that need the other members: a majority stores the bytes before the
-//! file is listed, and every online member makes its copy before the client gets its answer.
+//! Replicates an uploaded bucket file in two steps. First, a majority of the voters stores the
+//! content before the file is added to the replicated state. Then every online member updates its
+//! copy in `files.folder` before the client gets its response.
 
 use super::fetch::FileReplicationError;
 use super::{bucket_sync, with_file_store};
@@ -18,7 +19,8 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_proto::report;
 use tiebeamd_store::file_store::FileStoreCommitReceipt;
 
-/// The time for a member to fetch a file. It is long, because pings detect a member that is lost.
+/// Timeout for a member to fetch an uploaded file. The timeout can be long, because HTTP/2 pings
+/// detect a dead member much sooner.
 const FETCH_WAIT: Duration = Duration::from_secs(3600);
 const COPY_WAIT: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,7 +32,8 @@ pub struct UploadQuorumError {
     pub has_full_disk: bool,
 }
 
-/// Asks a member to answer when its disk reflects a job on a path.
+/// A request that a member answers after it has applied `job` and synced the bucket file `path` to
+/// its disk.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BucketFileSyncRequest {
     pub path: String,
@@ -47,8 +50,9 @@ async fn ask_member_to_store(
     engine.cluster.request_peer(member, request, FETCH_WAIT).await.map(drop)
 }
 
-/// Returns when a majority of the voters has a file that this node has stored. The other voters go
-/// on fetching it. Without a majority, this node discards the file.
+/// Asks the other voters to fetch a file that this node has just stored, and returns once a
+/// majority has it. The remaining voters keep fetching. If no majority stores the file, this node
+/// discards its own copy.
 pub async fn store_on_majority(
     engine: &Arc<Engine>,
     content: FileDigestAndSize,
@@ -66,7 +70,8 @@ pub async fn store_on_majority(
     let mut refusal = UploadQuorumError { reasons: Vec::new(), has_full_disk: false };
     while lacking > 0 {
         let Some((member, answer)) = asked.next().await else {
-            // The sweep removes a file that cannot be removed now.
+            // Ignore a failed removal, because the periodic garbage collection deletes the file
+            // later.
             let _ = with_file_store(engine, move |store| store.undo_commit(&receipt)).await;
             return Err(refusal);
         };
@@ -88,8 +93,8 @@ pub async fn store_on_majority(
     Ok(())
 }
 
-/// Returns when this node has applied the job and tried to bring the path up to date. A node that
-/// is still catching up does so later.
+/// Waits until this node has applied the request's job, and then syncs the request's path to disk.
+/// A node that is still catching up returns at once, and syncs the path later.
 pub async fn sync_path_after_job(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
     if !engine.cluster.is_caught_up() {
         return;
@@ -99,14 +104,14 @@ pub async fn sync_path_after_job(engine: &Arc<Engine>, request: &BucketFileSyncR
     let has_job =
         matches!(tokio::time::timeout(COPY_WAIT, applied.wait_for(is_applied)).await, Ok(Ok(_)));
     if has_job {
-        // A task of its own finishes the copy even if the caller stops waiting.
+        // Sync in a separate task, so that the copy is finished even if the caller stops waiting.
         let path = request.path.as_str().into();
         let _ = tokio::spawn(bucket_sync::sync_path(engine.clone(), path)).await;
     }
 }
 
-/// Returns when a member does not answer. A follower must ask, because followers seldom hear from
-/// each other.
+/// Resolves when `member` stops responding. The member is pinged, because followers rarely hear
+/// from each other otherwise.
 async fn wait_until_member_unresponsive(engine: &Engine, member: u64) {
     let timeout = engine.cluster.election_timeout();
     while !engine.is_master() || engine.cluster.is_online(member) {
@@ -118,7 +123,8 @@ async fn wait_until_member_unresponsive(engine: &Engine, member: u64) {
     }
 }
 
-/// Waits until every member that answers has made its copy. The others make theirs later.
+/// Waits until every responding member has synced the changed bucket file to its disk. The other
+/// members sync it when they are back.
 pub async fn sync_on_online_members(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
     let body = json!(request).to_string();
     let ask = async |member: u64| {

@@ -1,4 +1,5 @@
-//! The problems of bucket files. Every user sees them, so they name no bucket and no file.
+//! Health problems and metrics of bucket files. Every user can read the problem texts, so the texts
+//! name no bucket and no file.
 
 use crate::engine::Engine;
 use crate::engine::bucket_sync_queue::FileSyncFailure;

@@ -1,5 +1,5 @@
-//! The metrics of databases. Each node reports its own instances, and the master each database as a
-//! whole.
+//! Prometheus metrics for databases. Each node reports its own PostgreSQL instances. The master
+//! also reports the overall health of each database.
 
 use crate::engine::Engine;
 use prometheus_client::metrics::family::Family;

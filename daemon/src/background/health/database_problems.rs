@@ -11,7 +11,8 @@ use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The problems of all databases. Only the master has the statuses for them.
+/// The health problems of all databases. Call this only on the master, because no other node
+/// collects the statuses of all instances.
 pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, database) in database_config::databases(state) {
@@ -36,7 +37,8 @@ pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
     engine.database_statuses.unknown_directories.borrow().iter().map(describe).collect()
 }
 
-/// Scans this node's volumes until the node stops. A hung disk blocks one thread at most.
+/// Periodically searches this node's volumes for directories that belong to no database, until the
+/// node stops. Only one scan runs at a time, so a hung disk blocks at most one thread.
 pub async fn scan_volume_directories(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(SCAN_INTERVAL).await {
         let settings = engine.settings.load().databases.clone();
@@ -59,7 +61,8 @@ fn find_orphaned_directories(engine: &Engine, settings: &DatabaseNodeSettings) -
         let entries = std::fs::read_dir(disk.join(name)).into_iter().flatten().flatten();
         found.extend(entries.map(|entry| entry.path()));
     }
-    // State is read after the directories, because a database's entry precedes its directories.
+    // Read the replicated state after listing the directories. A database is added to the state
+    // before its directories are created, so a new directory is never reported as unknown.
     let databases = database_config::databases(&engine.applied.state()).into_values();
     let own = databases.filter(|one| one.agent_nodes().contains(&engine.identity.node_id));
     let known = Vec::from_iter(own.map(|database| database.directory_name()));

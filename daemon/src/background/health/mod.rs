@@ -119,7 +119,8 @@ pub fn health_report(engine: &Engine) -> Value {
     json!({"ok": texts.is_empty(), "problems": texts})
 }
 
-/// This node's problems, except a missing master and wrong clocks.
+/// Collects the health problems that this node knows of. A missing master and suspect clocks are
+/// not included.
 pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let state = engine.applied.state();
     let mut problems = local_problems(engine);
@@ -148,7 +149,8 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     for why in engine.retry_errors.errors_of_kind("time_zone").values() {
         add("time_zone", format!("{why}: install tzdata"));
     }
-    // Every user sees the problems, so this one names no schedule.
+    // Report only a count. Every user can read the health problems, so they must not reveal the
+    // names of schedules.
     match state.failing_schedule_count() {
         0 => {}
         1 => add("schedule", "the last run of a schedule did not end ok: see schedule_list".into()),
@@ -347,8 +349,8 @@ pub fn expected_digest_chain_bounds(chain: &HistoryChainEnds) -> HistoryDigestCh
     HistoryDigestChainBounds { first, begin, last: chain.index, head }
 }
 
-/// Whether the record at the retention floor links to the hash that the replicated state saved when
-/// older records were pruned.
+/// Whether the oldest retained record (the retention floor) links to the hash of its deleted
+/// predecessor. The replicated state saves that hash when the history is truncated.
 fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChainEnds) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1

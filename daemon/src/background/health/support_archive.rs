@@ -1,7 +1,7 @@
 //! Collects the support archive of `debug_collect`, on one node and across all nodes.
 //!
 //! The archive contains no secrets. The node settings have none, and the daemon's log omits job
-//! parameters. Records and the published configuration hold cryptographic commitments instead of
+//! parameters. Records and the published configuration hold salted hashes (commitments) instead of
 //! secrets. Keys, the replicated state and the command journal are not included. Each peer sends
 //! its files over the peer channel.
 

@@ -9,7 +9,8 @@ fn expiring_token_count(engine: &Engine, state: &State) -> usize {
     state.api_tokens.values().filter(|token| token.expires_soon(now)).count()
 }
 
-/// Each problem comes with its key. Every user sees them, so they name no token.
+/// The health problems of template rollouts and API tokens, each as a key and a text. Every user
+/// can read the texts, so they name no token.
 pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<(&'static str, String)> {
     let failed = state.rollouts.iter().filter(|(_, last)| last.has_failed());
     let describe = |(name, last): (&String, &tiebeam_core::templates::LastTemplateRollout)| {

@@ -43,8 +43,7 @@ const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 pub struct HistoryBackfillRequest {
     /// Index of the oldest wanted record.
     pub from: u64,
-    /// A counter that selects the member to ask. The counter increases with every failure, so that
-    /// another member is tried.
+    /// Index of the newest wanted record.
     pub to: u64,
     /// A counter that selects the member to ask. The counter increases with every failure, so that
     /// the next request goes to another member.
@@ -111,7 +110,8 @@ impl HistoryBackfillPacer {
         self.turn = self.turn.wrapping_add(1);
         let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
         self.failures = self.failures.saturating_add(1);
-        // Use 0 as the key for a failure without a member. No real member has the raft id 0.
+        // A failure that involves no member is remembered under the raft id 0, which no real member
+        // has.
         (pause, self.logged.insert(member.unwrap_or(0)))
     }
 

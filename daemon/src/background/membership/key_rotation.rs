@@ -68,7 +68,8 @@ pub fn lacks_earlier_key(engine: &Engine) -> bool {
 pub async fn fetch_earlier_key(engine: Arc<Engine>) {
     let number = engine.keys.cluster.missing_key_number();
     let fetched = request_keys(&engine, number).await;
-    // Discard newer keys, because a key may be used only after State has activated it.
+    // Discard any newer keys in the response. A node may use a new key only after the replicated
+    // state marks it as active.
     let Some(earlier) = fetched.and_then(|keys| keys.keys_up_to(number)) else {
         return tokio::time::sleep(RETRY_DELAY).await;
     };
@@ -148,8 +149,8 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
     let shared_key = &state.shared_key;
-    // Activate the pending key first. The replicated state may have just activated that key, and
-    // creating a new key would overwrite it.
+    // Activate the pending key locally first. The replicated state may have just marked that key as
+    // active, and creating another key would overwrite it on disk.
     activate_key(engine, shared_key);
     let has_key = shared_key.number == 0
         || shared_key.used
@@ -170,7 +171,8 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
     }
 }
 
-/// Creates the key, and makes it durable before any member learns of it.
+/// Generates the next cluster key and writes it to disk. Only then is its number proposed, which
+/// tells the members to fetch it.
 async fn create_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     let created = engine.keys.cluster.generate_next(shared_key.number).and_then(|key| {
         let number = key.newest_key_number();

@@ -98,8 +98,9 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThre
     }
 }
 
-/// Increments `jobs_waiting` while entries are being applied. Background work is then deferred on
-/// every member, and not only on the one that receives the calls.
+/// Keeps the counter `jobs_waiting` raised while this node applies log entries. The writer of job
+/// files defers its work while the counter is above zero. That work thus yields to jobs on every
+/// member, and not only on the one that receives the calls.
 pub async fn defer_background_work_under_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.watch_applied_index();
     loop {
@@ -108,7 +109,8 @@ pub async fn defer_background_work_under_load(engine: Arc<Engine>, jobs_waiting:
             () = engine.stop.cancelled() => return,
         }
         jobs_waiting.fetch_add(1, Relaxed);
-        // Poll for changes, because waking up for every batch would itself add load.
+        // Wait until no more entries are applied. This polls, because waking up for every applied
+        // batch would itself add load.
         loop {
             applied.mark_unchanged();
             tokio::time::sleep(QUIET_AFTER).await;
@@ -146,8 +148,8 @@ struct MembershipTask {
     run: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
 }
 
-/// Each task runs independently, with at most one instance at a time, so an unresponsive member
-/// blocks nothing else.
+/// The slow tasks that the membership loop starts. Each runs independently, with at most one
+/// instance at a time, so a task that waits for an unresponsive member blocks no other task.
 const TASKS: [MembershipTask; 5] = [
     MembershipTask {
         is_due: is_voter_without_ca_key,
@@ -188,7 +190,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
     let mut role = engine.role.clone();
     let mut published = engine.published.subscribe();
     let mut reconciler = MembershipReconciler {
-        // Start empty, so that the first pass refreshes the peer connections.
+        // Start with an empty member list, so that the first pass refreshes the peer connections.
         members: Vec::new(),
         nodes_revision: None,
         candidacy: LeaderEligibility::new(),
@@ -294,7 +296,8 @@ fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -
     older_member.or(next.first().copied().filter(|_| !electable))
 }
 
-/// The electability and priority last sent to raft, and the timers that affect leadership.
+/// Tracks whether this node may become leader, and with which election priority, as last sent to
+/// the raft thread. It also holds the timers for these decisions.
 struct LeaderEligibility {
     electable: bool,
     priority: u32,

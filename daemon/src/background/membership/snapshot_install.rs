@@ -31,7 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 /// Election timeouts without progress after which a download is abandoned.
 const GIVE_UP_TIMEOUTS: u32 = 20;
-/// Pause between two pieces: at most some 100 MiB/s, so that the sender's clients are not starved.
+/// The pause between two chunks of a download. It limits the rate to about 100 MiB/s, so that the
+/// sending node can still serve its clients.
 const BETWEEN_PIECES: Duration = Duration::from_millis(5);
 /// The prefix of a snapshot file that is being fetched.
 const PARTIAL_PREFIX: &str = "fetched-";
@@ -147,7 +148,8 @@ fn remove_stale_downloads(folder: &Path) {
     }
 }
 
-/// `partial` holds the bytes of a download that can be resumed.
+/// Downloads, verifies and installs the snapshot at `position`. After a failed request, `partial`
+/// holds the incomplete file, from which the next call resumes.
 async fn download_snapshot(
     cluster: &Arc<ClusterHandle>,
     data: &Path,

@@ -81,8 +81,8 @@ impl FeedNotification {
         FeedNotification { timestamp: record["stages"]["finished"].clone(), ..message }
     }
 
-    /// Builds the message for records that were deleted before they were sent. Its id is the last
-    /// deleted index, which no other message can use.
+    /// Builds the notification that records were deleted before this feed could send them. The
+    /// message id is the index of the last deleted record, which no other message can use.
     pub fn for_deleted_records(engine: &Engine, from: u64, to: u64) -> FeedNotification {
         let title = format!("records {from} to {to} were deleted before this feed sent them");
         FeedNotification::new(

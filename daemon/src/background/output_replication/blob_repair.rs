@@ -105,7 +105,8 @@ async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut BlobRepairSc
     let sorted = tokio::task::spawn_blocking(move || delete_unreferenced_blobs(&sorter)).await;
     let own = sorted.unwrap_or_default();
     let requests = online_peers(engine).into_iter().map(|member| async move {
-        // Leave out a member that does not respond, so that its copies do not count as missing.
+        // Omit a member that does not respond. An empty list for it would make all its copies count
+        // as missing.
         Some((member, request_blob_list(&engine.cluster, member).await.ok()?))
     });
     let lists: BTreeMap<u64, BTreeSet<String>> =
@@ -228,7 +229,9 @@ fn is_unreferenced(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     let gone = |job: &String| {
         is_job_archived(&state, job) && matches!(engine.archived_job_record(job), Ok(None))
     };
-    // Check the newest job first, because its record is the most likely to still exist.
+    // The older referencing jobs are summarized as one record index, which must be below the
+    // retention floor. Of the remaining jobs, check the newest first, because its record is the
+    // most likely to still exist.
     let folded_are_gone = refs.collapsed_up_to_record() < state.chain.floor_index.max(1);
     !refs.is_empty() && folded_are_gone && refs.job_ids().iter().rev().all(gone)
 }

@@ -1,9 +1,9 @@
-//! Copies a command's output to two more nodes, before the command counts as ended.
+//! Copies a command's output (a blob) to two more nodes, before the command counts as ended.
 //!
 //! The node that has the output asks a member to store the blob, and that member then fetches and
 //! verifies the blob. A node therefore never accepts bytes that it did not request. An unreachable
 //! member does not delay the end of the command. The job record lists the nodes that have a copy,
-//! and `repair` creates the missing copies later.
+//! and `blob_repair` creates the missing copies later.
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
@@ -88,8 +88,9 @@ pub const fn replication_timeout(is_stopping: bool) -> Duration {
     if is_stopping { REPLICATION_WAIT_STOPPING } else { REPLICATION_WAIT }
 }
 
-/// Copies the output of a local command to two more members, and returns the sorted node ids of its
-/// holders. Copies that are not made within `timeout` are left to `repair`.
+/// Copies the output of a local command to two more members, and returns the sorted ids of the
+/// nodes that have a copy. The `blob_repair` loop later creates any copies that are not made within
+/// `timeout`.
 pub async fn replicate_output(
     engine: &Engine,
     job: &str,
@@ -172,7 +173,8 @@ pub(super) async fn request_replica(
     result.is_ok()
 }
 
-/// Shortens a blob's references by summarising its archived jobs in one line.
+/// Shortens the list of jobs that reference a blob, once it exceeds `NAMED_MAX`. The ids of
+/// archived jobs are replaced by one history index that covers all their records.
 fn compact_blob_refs(
     engine: &Engine,
     digest: &str,

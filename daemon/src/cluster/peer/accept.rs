@@ -20,7 +20,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
-/// Timeout from a peer's ClientHello to its greeting.
+/// Timeout for a peer's TLS handshake and the exchange of the four-byte preamble (greeting) that
+/// follows it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +69,8 @@ struct AcceptedPeer {
 
 impl PeerAcceptor for PeerConnectionAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
-        // Refuse instead of queueing, because no limit would apply to queued sockets. A member soon
-        // dials again.
+        // Refuse the connection if too many handshakes are running, because a queue of waiting
+        // sockets would be unbounded. A refused member soon dials again.
         let Some(permit) = self.admission.try_acquire_handshake(address.ip()) else {
             return log_refusal(&self.shared, address, &PeerAcceptError::Full);
         };

@@ -108,7 +108,8 @@ impl PeerCertVerifier {
             // The other side gets the alert `access_denied`.
             Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
-        // A handshake verifies only one peer certificate, so a second verdict can be ignored.
+        // Ignore a failure to store the result. It could only be set already if a handshake
+        // verified two peer certificates, which never happens.
         let _ignored = self.verdict.set(found.map_err(Arc::new));
         answer
     }

@@ -270,7 +270,8 @@ impl Peers {
         self.0.links.load().get(&peer)?.last_contact()
     }
 
-    /// Records that a member announced its shutdown. It is not waited for until it reconnects.
+    /// Records that a member announced its shutdown. The member then counts as offline until it
+    /// reconnects.
     pub fn record_shutdown_notice(&self, peer: u64) {
         if let Some(link) = self.0.links.load().get(&peer) {
             link.set_shutdown_announced(true);
@@ -350,7 +351,8 @@ impl PeersInner {
         }
     }
 
-    /// The link to a verified member; a member that joined a moment ago may have none yet.
+    /// Returns the link to an authenticated member. If there is none, the links are refreshed
+    /// first, because the member may have just joined.
     fn find_or_refresh_link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<PeerLink>> {
         if let Some(link) = self.links.load().get(&raft_id) {
             return Some(Arc::clone(link));

@@ -107,7 +107,7 @@ impl PeerFrameOutbox {
     }
 
     /// Waits for frames and moves all of them into `batch`, which must be empty. Pass the returned
-    /// byte count to `release` after writing them. Cancel safe.
+    /// byte count to `release_capacity` after writing the frames. This method is cancel safe.
     pub async fn wait_and_take_frames(&self, batch: &mut Vec<OutgoingPeerFrame>) -> usize {
         loop {
             let taken = self.try_take(batch);

@@ -26,9 +26,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The interval and the timeout of HTTP/2 pings.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
-/// The limit of concurrent requests from one member: twice the number of calls that may wait on a
-/// node. The limit is generous because excess requests queue at the sending member, and would delay
-/// that member's reports of command results.
+/// The limit of concurrent requests from one member. It is twice the number of client calls that
+/// may wait on a node, because each forwarded call occupies one request. Requests beyond the limit
+/// would queue at the sending member, and delay its reports of command results.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
 /// HTTP/2 flow-control windows. A stream's window holds one snapshot chunk, and the connection's
 /// holds several.

@@ -30,7 +30,8 @@ const DIGEST_BYTES: usize = 16;
 const KEYS_MAX: usize = 1000;
 const TOO_MANY: NodeKeyError =
     NodeKeyError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
-/// The size limit of a plaintext. It fits all parameters of a call, whose body is at most 1 MiB.
+/// The size limit of a value to encrypt. It is large enough for all parameters of an RPC call,
+/// whose body is at most 1 MiB.
 pub const SEALED_BYTES_MAX: usize = 2 << 20;
 
 /// One cluster key and the subkeys derived from it.
@@ -277,8 +278,8 @@ impl ClusterKeys {
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
         let mac = oldest.map(|key| {
             let mut mac = hmac::Context::with_key(key);
-            // The same key also derives salts, from input that begins with a nonce. The prefix
-            // keeps the input of a digest distinct from that input.
+            // The same key also derives commitment salts. This prefix ensures that the HMAC input
+            // of a digest never equals that of a salt.
             mac.update(b"digest\0");
             mac.update(plain);
             mac.sign()
@@ -365,8 +366,8 @@ impl ClusterKey {
     }
 }
 
-/// The hex SHA-256 of a one-time secret, which State stores and `user_init` compares. The secret
-/// has 256 random bits, so a slow hash would add nothing.
+/// The hex SHA-256 of a one-time secret, such as a join token or a first password. Only this hash
+/// is stored. The secret is long and random, so a slow password hash would add no security.
 pub fn hash_one_time_secret(secret: &str) -> String {
     tiebeam_proto::canonical::hex(digest::digest(&digest::SHA256, secret.as_bytes()).as_ref())
 }

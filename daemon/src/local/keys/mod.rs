@@ -128,8 +128,8 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Creates a new node's keys from a restored backup. Generates the node key, and also a CA key
-    /// if none is given.
+    /// Creates a node's key files around the given cluster keys, which are new or come from a
+    /// backup. Generates the node key, and also a CA key if none is given.
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
@@ -340,7 +340,7 @@ impl NodeKeys {
         let path = data.join(FOLDER).join(CA_KEY);
         durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
             .map_err(NodeKeyError::Write)?;
-        // There is no race, because only one task on this node fetches the key.
+        // The `set` cannot fail, because only one task on this node fetches the CA key.
         let _ = self.late_ca_key.set(key);
         Ok(())
     }

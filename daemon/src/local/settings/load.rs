@@ -25,7 +25,8 @@ pub const PREFIX: &str = "TIEBEAMD_";
 pub const DEV: &str = "TIEBEAMD_DEV";
 /// systemd sets this variable for a unit with `CacheDirectory=`.
 const CACHE_DIRECTORY: &str = "CACHE_DIRECTORY";
-/// Largest settings file in bytes: the commented one has under 8 KiB.
+/// The size limit of the settings file. The generated file with all its comments is smaller than 8
+/// KiB.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// The settings cannot be used.

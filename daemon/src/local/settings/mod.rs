@@ -235,7 +235,8 @@ pub struct FirmwareImageSettings {
     pub folder: Option<std::path::PathBuf>,
 }
 
-/// The settings file's section `files`.
+/// The settings file's section `files`: local copies of buckets, the BucketFS port, and the
+/// directories that templates may write to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BucketAndTemplateFileSettings {
@@ -266,7 +267,8 @@ impl Default for WebConsoleSettings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            // Loopback, so that a daemon which was started by mistake is not on the network.
+            // Listen on loopback by default, so that a daemon that was started by mistake is not
+            // reachable from the network.
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 20003)),
             advertise: None,
             rpc: RpcSettings::default(),

@@ -20,7 +20,8 @@ const HEAD: &str = "\
 
 /// Renders `tiebeamd.yaml` for these settings, with a help comment for every key.
 pub fn render_settings_file(settings: &Settings) -> String {
-    // Serializing `Settings` should not fail. If it did, all keys would be commented out.
+    // Serializing `Settings` is not expected to fail. A failure would only produce a file in which
+    // every key is commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();
     let default = serde_json::to_value(Settings::default()).unwrap_or_default();
     let value = |json: &Value, key: &NodeSettingDeclaration| {

@@ -18,8 +18,8 @@ use tiebeam_proto::time::Time;
 pub const FORMAT: u32 = 1;
 /// The name of the archive entry that holds the replicated State, in snapshot encoding.
 pub const STATE: &str = "state";
-/// The name of the archive entry that holds the records after the last history segment, one line of
-/// canonical JSON each.
+/// The name of the archive entry that holds the history records that are newer than the backed-up
+/// segment files. Each record is one line of canonical JSON.
 pub const RECORDS: &str = "records.jsonl";
 /// The name of the archive entry that holds the CA's certificate.
 pub const CA: &str = "ca.crt";
@@ -59,7 +59,7 @@ pub struct BackupManifest {
     pub cluster_id: String,
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's incarnation.
+    /// The cluster's incarnation number, which rises with each restore or recovery.
     pub incarnation: u32,
     /// The node on which the backup was created.
     pub node: u32,
@@ -69,13 +69,13 @@ pub struct BackupManifest {
     pub revision: u64,
     /// Hash of the configuration.
     pub root: String,
-    /// Index of the newest record.
+    /// Index of the newest history record.
     pub chain_index: u64,
-    /// Hash of the newest record.
+    /// The hash chain's value at the newest history record.
     pub chain_head: String,
     /// Index of the newest record in the history segment files. Later records are in [`RECORDS`].
     pub segments_to: u64,
-    /// Hash of the record at `segments_to`.
+    /// The hash chain's value at the history record whose index is `segments_to`.
     pub segments_head: String,
     /// Whether the backup contains the keys.
     pub keys: bool,
@@ -189,8 +189,8 @@ impl BackupWriter {
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let temporary = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
-        // Delete any file at the temporary path. Such a file is either a leftover or was planted to
-        // capture the secrets.
+        // Delete any file at the temporary path. Such a file is either left from an earlier run, or
+        // was put there by another user who wants to read the backup.
         let _ = std::fs::remove_file(&temporary);
         let file = OpenOptions::new()
             .write(true)

@@ -22,7 +22,8 @@ const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
 /// The minimum passphrase length in bytes. The passphrase is the only protection of the keys.
 const PASSPHRASE_BYTES_MIN: usize = 12;
 
-/// The separator between the cluster's keys and the CA's key. Neither contains it.
+/// The byte that separates the cluster's keys from the CA's key in the plaintext. Both are text, so
+/// neither contains a zero byte.
 const SEPARATOR: u8 = 0;
 
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +96,8 @@ pub fn encrypt_keys(
         EncryptedBackupKeys { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
     let cluster = cluster.to_text();
     let ca_key = ca_key.map(|key| key.expose().as_str());
-    // Reserve space for the keys and the tag, so that no reallocation leaves a copy in memory.
+    // Reserve space for the keys and the authentication tag up front. A reallocation would leave an
+    // unerased copy of the plaintext keys in memory.
     let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
     let mut bytes = Zeroizing::new(Vec::with_capacity(length));
     bytes.extend_from_slice(cluster.expose().as_bytes());

@@ -159,8 +159,9 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     Ok(BackupReport { manifest, digest, bytes, left_out, files_left_out })
 }
 
-/// Encrypts the keys with the passphrase. The keys are read after State, so they include every key
-/// that encrypted a secret in State, even a key that this node has not activated yet.
+/// Loads the cluster's keys and encrypts them with the passphrase. The keys are read after `state`,
+/// so they can decrypt every secret in it. They include a newly rotated key that this node has
+/// stored but not yet activated.
 fn load_and_encrypt_keys(
     data: &Path,
     passphrase: &Secret<String>,
@@ -267,7 +268,8 @@ fn verified_history_files(
     Ok(pieces)
 }
 
-/// Adds the command outputs that records refer to but do not contain.
+/// Adds the large command outputs, which are stored in files of their own and not in the history
+/// records.
 fn add_command_outputs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> {
     let folder = data.join("blobs");
     let failed = |path: &Path| {
@@ -317,7 +319,8 @@ fn add_bucket_files(
         let content = match store.open(&digest).ok().filter(|_| store.has_intact_file(&digest)) {
             Some(content) => content,
             None if options.with_files => return Err(BackupError::MissingFile(path.to_string())),
-            // A lost plug-in must not prevent the backup of the configuration.
+            // Skip a plug-in archive that is missing or corrupt, so that the configuration can
+            // still be backed up.
             None => continue,
         };
         let name = format!("{}{digest}", archive_format::FILES);

@@ -107,7 +107,8 @@ impl DevClusterAdminClient {
         }
     }
 
-    /// Sends the request to each node in turn until one can take it.
+    /// Sends the request to each node in turn, until a node responds with something other than a
+    /// redirect or a 503.
     async fn send(
         &self,
         method: Method,

@@ -1,4 +1,5 @@
-//! The databases of `tiebeamd dev`: a disk for each node, `--database`, and the final stop.
+//! PostgreSQL support for `tiebeamd dev`: gives each node a directory for database volumes, creates
+//! the database that `--database` names, and stops the instances at exit.
 
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::settings_sections::{allow_directory_traversal, append_section, has_section};
@@ -12,13 +13,15 @@ use tiebeam_databases::volume_node_requests::{
     DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation,
 };
 
-/// The variable that `--exec` gets: the connection URI with the password.
+/// The environment variable that gives the `--exec` command the database's connection URI,
+/// including the password.
 pub const URI_VARIABLE: &str = "TIEBEAM_DATABASE";
 const DISK: &str = "disk1";
 const VOLUME: &str = "DataVolume1";
 const INSTANCES_MAX: usize = 5;
 
-/// The node's settings as its daemon reads them, with the variables of this process.
+/// Loads a node's settings as its daemon does. This process's environment variables apply, because
+/// the daemon inherits them.
 fn load_node_settings(data: &Path) -> Option<Settings> {
     Settings::load(data, std::env::vars_os(), &[]).ok()
 }
@@ -28,7 +31,8 @@ pub fn is_postgres_installed(data: &Path) -> bool {
     !tiebeamd_postgres::programs::installed_versions(&settings).is_empty()
 }
 
-/// Gives a node the disk `disk1`, unless its settings file has a section `databases`.
+/// Creates a directory for a node's database volumes, and adds it to the node's settings as the
+/// disk `disk1`. Does nothing if the settings file already has a `databases` section.
 pub fn configure_node_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
     if has_section(data, "databases") {
         return Ok(());
@@ -38,7 +42,8 @@ pub fn configure_node_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), D
     fs::create_dir_all(&disk).map_err(io_error(format!("create {}", disk.display())))?;
     let mut section = json!({"disks": {DISK: disk}});
     if nix::unistd::Uid::effective().is_root() {
-        // PostgreSQL does not run as root, so its user must be able to pass these directories.
+        // PostgreSQL runs as an unprivileged user, which needs permission to traverse these
+        // directories.
         for directory in [cluster, &disks, &disk] {
             allow_directory_traversal(directory)?;
         }
@@ -83,7 +88,8 @@ pub async fn ensure_database(
     Ok(info["connect"].as_str().unwrap_or_default().replacen('@', &login, 1))
 }
 
-/// Stops every instance on the disk that `dev` gave this node. The node must be stopped.
+/// Stops every PostgreSQL instance in this node's volume directory. The node's daemon must already
+/// be stopped.
 pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let name_of = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().into_owned();

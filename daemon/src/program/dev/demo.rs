@@ -120,7 +120,7 @@ impl DevDemoEnvironment {
     }
 }
 
-/// The archive of the example in `etc/plugins/disk`.
+/// Builds a tar archive of the example plug-in in `etc/plugins/disk`.
 fn sample_plugin() -> std::io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, mode, text) in [
@@ -177,7 +177,8 @@ async fn register_simulated_machines(
     run("credential_set", credential).await?;
     let profile = json!({
         "bmc": {"credential": "bmc"},
-        // A machine without ssh is `up` only if one of its ports accepts a connection.
+        // Add a TCP port check. The simulated machines have no ssh, so only an open port can show
+        // that a machine is up.
         "checks": [format!("port:{}", machines.service_port)],
         "look_s": POLL_S,
         "per_day": 8,

@@ -111,7 +111,7 @@ impl DevClusterStopSignals {
     }
 }
 
-/// Whether this process was started to survive its terminal, as by `nohup`.
+/// Whether this process was started with SIGHUP ignored, for example by `nohup`.
 fn is_sighup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -195,8 +195,8 @@ impl NodeProcess {
             if crate::program::run::is_node_ready(&socket) {
                 return Ok(());
             }
-            // Check for a stop signal first. Ctrl-C also ends the node, which is not a node
-            // failure.
+            // Check for a stop signal before checking the node's exit. Ctrl-C also terminates the
+            // node, and that exit must not be reported as a failure to start.
             signals.sleep_unless_stopped(POLL_INTERVAL)?;
             if self.exit_status()?.is_some() {
                 break;

@@ -27,12 +27,14 @@ pub fn allow_directory_traversal(directory: &Path) -> Result<(), DevClusterError
         .map_err(io_error(format!("change the mode of {}", directory.display())))
 }
 
-/// The folder in which all nodes of a development cluster let templates write.
+/// The folder in which file templates may write their rendered files. All nodes of a development
+/// cluster share it.
 pub fn template_output_folder(cluster: &Path) -> PathBuf {
     cluster.canonicalize().unwrap_or_else(|_| cluster.to_owned()).join("etc")
 }
 
-/// Gives a node `files.folder` and `files.allow`, unless its settings file has a section `files`.
+/// Adds a `files` section to a node's settings file, unless it has one. The section sets the folder
+/// for bucket files and plug-ins, and the folder in which templates may write.
 pub fn add_files_section(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
     if has_section(data, "files") {
         return Ok(());

@@ -56,7 +56,8 @@ pub fn is_python_installed() -> bool {
 }
 
 impl DeviceSimulatorProcess {
-    /// Starts the machines on the addresses of `network`, and waits until they listen.
+    /// Starts the simulated machines on addresses in the /24 prefix `network`, and waits until they
+    /// listen.
     pub fn start_simulated_machines(
         directory: &Path,
         network: &str,

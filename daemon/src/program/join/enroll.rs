@@ -123,7 +123,7 @@ pub enum JoinError {
 /// Joins the cluster and initializes the data directory.
 ///
 /// # Errors
-/// See [`JoinError`]. The join can be retried, with the same token while that is valid.
+/// See [`JoinError`]. A failed join can be retried. The same token works until it expires.
 pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError> {
     validate_options(options)?;
     let token = ParsedJoinToken::parse(options.token.expose()).ok_or_else(|| {

@@ -28,7 +28,8 @@ use tokio_rustls::TlsConnector;
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for a response. It is long enough for the cluster to add a node or run a job.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The maximum size of a response. It must hold a complete State in base64, whose size is bounded.
+/// The maximum size of a response. A join response contains a base64-encoded snapshot of the whole
+/// replicated state, which must fit.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +67,7 @@ pub struct PinnedHttpsResponse {
     pub body: Bytes,
 }
 
-/// One request with a body.
+/// An HTTPS request to a node that is authenticated by the fingerprint of its CA.
 pub struct PinnedHttpsRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
@@ -137,7 +138,8 @@ async fn connect_pinned_tls(
         |error: &std::io::Error| error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     connected.map_err(|error| match is_refusal(&error) {
         true => PinnedHttpsError::Tls(address.to_owned(), error),
-        // The peer hung up. That proves nothing, because it may be stopping or overloaded.
+        // The peer closed the connection during the handshake. Report a connection error and not an
+        // authentication failure, because a genuine node may be stopping or overloaded.
         false => PinnedHttpsError::Connect(address.to_owned(), error),
     })
 }

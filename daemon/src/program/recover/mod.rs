@@ -66,7 +66,7 @@ pub enum ClusterRecoveryError {
     /// State cannot be reconstructed from the snapshot and the log.
     #[error("this node's state cannot be read from its snapshot and log")]
     Replay(#[source] OfflineStateLoadError),
-    /// This node is not a member in its own State.
+    /// This node's own copy of the replicated state does not list the node as a member.
     #[error(
         "this node's own state does not list it in the cluster: it was removed, or joined \
         again elsewhere"
@@ -90,7 +90,7 @@ pub enum ClusterRecoveryError {
     /// it.
     #[error("the history cannot be opened, so nothing was begun: take another node, or a backup")]
     Damaged(#[source] HistoryError),
-    /// The operator did not agree.
+    /// The operator did not confirm the recovery by giving the cluster's name.
     #[error("nothing was changed")]
     Confirm(#[source] RecoverConfirmationError),
     /// The settings cannot be read.
@@ -215,8 +215,9 @@ fn run_only_voter_recovery(
     let incarnation = u32::from(RaftId(raft_id.unwrap_or_default()).incarnation());
     let identity = Identity { incarnation, ..identity };
     if replayed.state.shared_key.used {
-        // Activate the pending cluster key if State declares it current. Log entries that this node
-        // had not applied may contain secrets encrypted with the shared cluster key.
+        // If the replicated state names a newer cluster key than this node has activated, activate
+        // that key now. The log entries that were just replayed may contain secrets encrypted with
+        // it.
         keys.activate_next_key(data, &replayed.state.shared_key)
             .map_err(ClusterRecoveryError::Keys)?;
     }
@@ -349,9 +350,10 @@ fn build_recovery_params(
     })
 }
 
-/// Aligns the history with the replayed state, appends the records of the cluster's new
-/// incarnation, and returns the new state. The history is known to be durable only up to the
-/// replay's base snapshot. Later records are rewritten, including those from an interrupted run.
+/// Rewrites the end of the history to match the replayed state, appends the records of the
+/// recovery, and returns the new state. Only the records up to the snapshot from which the replay
+/// began are known to be durable. All later records are therefore written again, which also
+/// replaces those of an interrupted recovery.
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
@@ -379,8 +381,9 @@ fn rewrite_history_tail(
     written.and_then(|state| stopped.map(|()| state))
 }
 
-/// If the history has gaps, returns a new retention floor: the first record index after the last
-/// gap, and the preceding hash. No node is left to supply the missing records.
+/// If the history has gaps, returns the point from which the history is kept: the index of the
+/// first record after the last gap, and the hash before that record. The earlier records are given
+/// up, because no other node is left to fill the gaps.
 fn retention_floor_after_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
@@ -455,7 +458,8 @@ fn write_recovery_snapshot(
     snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(ClusterRecoveryError::Snapshot)?;
     hook("recover.snapshot.after")?;
-    // `recovery::recover` resets the log when the snapshot is ahead of the log.
+    // Run the normal startup recovery. It finds that the new snapshot is ahead of the log, and
+    // resets the log.
     recovery::recover_data_folder(
         FilesystemRaftDisk::new(data),
         RaftLogSettings::default(),

@@ -65,7 +65,7 @@ pub enum SkipRaftEntryError {
     /// The entry is a membership change or is empty.
     #[error("entry {0} changes the cluster's membership or is empty: it cannot be skipped")]
     NotSkippable(u64),
-    /// The operator did not agree.
+    /// The operator did not confirm the skip by giving the cluster's name.
     #[error("nothing was changed")]
     Confirm(#[source] RecoverConfirmationError),
     /// The new log cannot be written.
@@ -148,8 +148,9 @@ pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRa
     Ok(SkipEntryOutcome::Replaced { digest, old_log })
 }
 
-/// Whether the history has records beyond those that the entries before `index` produce. Skipping
-/// the entry would then produce conflicting records, and the node could never start again.
+/// Whether this node has already applied the entry at `index`. It has if the history contains more
+/// records than the earlier entries produce. Skipping an applied entry would make the replay
+/// contradict the history, and the node could never start again.
 fn was_entry_applied(data: &Path, offline: &OfflineRaftStorage, index: u64, own: u64) -> bool {
     let before =
         offline.replay_committed_to(index - 1, own).map(|replayed| replayed.chain_head().index);

@@ -1,4 +1,6 @@
-//! Decides who may use a bucket: its logins `r` and `w`, and the users who may run its jobs.
+//! Authenticates and authorizes HTTP requests for a bucket. A client logs in either as `r` (read)
+//! or `w` (write) with the bucket's password, or as a cluster user who may run the bucket's file
+//! jobs.
 
 use crate::auth::LoginDenied;
 use crate::engine::Engine;
@@ -34,7 +36,8 @@ async fn log_in_to_bucket(
 ) -> Result<Arc<AuthenticatedCaller>, BucketError> {
     let stored =
         decrypt_secret::<String>(engine, state, &[SECTION, bucket, key]).map(Zeroizing::new);
-    // Digests have one length, so the time of the comparison says nothing about the password's.
+    // Compare digests and not the passwords themselves. Digests have a fixed length, so the
+    // comparison time does not reveal the password's length.
     let digest = |text: &str| engine.keys.cluster.keyed_digest(text.as_bytes());
     let is_right = stored
         .is_some_and(|stored| digest(&stored).as_bytes().ct_eq(digest(password).as_bytes()).into());
@@ -52,7 +55,8 @@ async fn log_in_to_bucket(
     }
 }
 
-/// Checks a user against the declaration of `file_put`, so that HTTP and RPC allow the same users.
+/// Checks that the user has the rights that the job `file_put` requires for this bucket. HTTP and
+/// RPC therefore admit the same users.
 fn check_user_rights(state: &State, user: &str, bucket: &str) -> Result<(), String> {
     let params = Params::from_iter([("path".to_owned(), json!(bucket))]);
     let needs = tiebeam_jobs::declared_rights(&tiebeam_jobs::FILE_UPLOAD.declaration, &params);

@@ -19,10 +19,11 @@ use tiebeamd_front::http_response::ByteStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// The limits of one kind of reader.
+/// Concurrency limits for bucket downloads. Anonymous and authenticated downloads each have their
+/// own limits.
 pub(super) struct BucketDownloadLimits {
     transfers: Semaphore,
-    /// The chunks in memory, including those that a client has not taken yet.
+    /// Limits the number of file chunks in memory, including chunks that wait for a slow client.
     chunks: Semaphore,
 }
 
@@ -74,7 +75,8 @@ pub(super) fn list_files(state: &State, bucket: &str) -> BucketReply {
     BucketReply::Lines(stream::iter(chunks).boxed())
 }
 
-/// Opens a verified copy, which is fetched first if this node has none.
+/// Opens a bucket file for download. If this node has no verified copy of the file, fetches one
+/// from another node first.
 pub(super) async fn open_file(
     engine: &Engine,
     state: &State,
@@ -116,7 +118,9 @@ async fn read_chunk(
     tokio::task::spawn_blocking(read).await?
 }
 
-/// A task reads ahead and holds the permit, so that a client which stops reading loses it.
+/// Streams a byte range of a file. A background task reads the chunks and holds the transfer
+/// permit. The task exits if the client reads nothing for `SILENCE_MAX`, so a stalled client cannot
+/// keep the permit.
 fn stream_range(
     file: File,
     range: Range<u64>,

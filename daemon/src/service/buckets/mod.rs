@@ -15,8 +15,9 @@ use tiebeamd_front::bucket_request::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Uploads, public downloads and private downloads have this many permits each, so that anonymous
-/// readers cannot keep anybody else out.
+/// The maximum number of concurrent transfers of each kind: uploads, anonymous downloads and
+/// authenticated downloads. The limits are separate, so that anonymous clients cannot starve the
+/// others.
 const TRANSFERS_MAX: usize = 64;
 const READ_INDEX_WAIT: Duration = Duration::from_millis(500);
 const READ_INDEX_ATTEMPTS: u32 = 10;
@@ -30,8 +31,9 @@ async fn acquire_transfer_permit(
     })
 }
 
-/// The newest State, or this node's own if there is no master. So a read follows every confirmed
-/// write, and still works in a minority.
+/// Returns the replicated state after a linearizable read, so that a download sees every
+/// acknowledged upload. Without a master, returns this node's local state, so that downloads keep
+/// working without a quorum.
 async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, BucketError> {
     for _ in 0..READ_INDEX_ATTEMPTS {
         if engine.cluster.online_leader().is_none() {
@@ -71,7 +73,9 @@ pub(super) async fn handle_request(
     };
     checked.map_err(|rule| BucketError::new(StatusCode::BAD_REQUEST, rule))?;
     let state = linearizable_or_local_state(&engine).await?;
-    // BucketFS clients list the buckets without a login, so their names are no secret on that port.
+    // Two kinds of request need no login. One is a read of a public bucket. The other is a request
+    // on the BucketFS port for the list of buckets or for an unknown bucket, because BucketFS
+    // clients expect bucket names to be public.
     let is_open = request.is_bucketfs_port && (path.is_empty() || !state.has_bucket(bucket))
         || is_read && state.is_public_bucket(bucket);
     if !is_open {

@@ -1,7 +1,8 @@
-//! Uploads and deletions. Each ends as one job, which runs on the master.
+//! Handles HTTP uploads and deletions of bucket files. Each request ends with one job on the
+//! master, which updates the replicated list of files.
 //!
-//! An upload is listed only after a majority of the voters has its bytes. A node that dies before
-//! that leaves nothing but unreferenced bytes, which the sweep deletes.
+//! An uploaded file is listed only after a majority of the voters has stored its bytes. If a node
+//! dies before that, only unreferenced bytes remain, and the periodic file sweep deletes them.
 
 use super::{TRANSFERS_MAX, acquire_transfer_permit, stopping_error};
 use crate::background::file_replication::fetch::{self, FileReplicationError};
@@ -28,7 +29,7 @@ use tiebeamd_store::file_store::FileStoreCommitReceipt;
 use tokio::sync::Semaphore;
 
 static UPLOADS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
-/// The bytes that are collected for one write.
+/// The number of uploaded bytes that are buffered for one disk write.
 const BATCH_BYTES: usize = 512 << 10;
 /// The time that an upload waits for an election before it is refused.
 const MASTER_WAIT: Duration = Duration::from_secs(6);
@@ -67,7 +68,7 @@ fn rpc_error_to_http(error: RpcError) -> BucketError {
     BucketError::new(status, error.with_hint())
 }
 
-/// Collects about `BATCH_BYTES` of the body. An empty batch is its end.
+/// Reads about `BATCH_BYTES` of the request body. Returns an empty batch at the end of the body.
 async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketError> {
     let mut batch = Vec::new();
     while batch.len() < BATCH_BYTES
@@ -117,7 +118,8 @@ async fn wait_for_master(engine: &Engine) -> Result<(), BucketError> {
     waited.map_err(|_| BucketError::unavailable("there is no master now, so no file can change"))
 }
 
-/// Runs the job on the master, once, and waits for the members' copies.
+/// Runs `file_put` or `file_delete` on the master, then waits until the reachable members have
+/// updated their copies of the file. Retries use the same request id, so the job runs at most once.
 async fn run_file_job(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -183,7 +185,8 @@ pub(super) async fn upload(
     let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
     Arc::make_mut(&mut call.facts).bytes = content.bytes;
     run_file_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
-        // The bucket may have changed during the upload.
+        // The job may have failed because the bucket changed during the upload. Repeat the initial
+        // check, so that the client gets the specific HTTP status for that case.
         let recheck = engine.applied.state().check_file_put(path, content.bytes);
         recheck.err().map_or(error, file_put_error_to_http)
     })

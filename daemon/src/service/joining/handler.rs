@@ -229,8 +229,9 @@ async fn run_node_add(
     }
 }
 
-/// Builds the response for the new node. It includes a snapshot, because raft panics if a node
-/// replays membership changes without knowing any member.
+/// Builds the response for the new node. The response includes a snapshot, which gives the node its
+/// initial membership. Raft would panic if the node started with no members and replayed the
+/// membership changes from the log.
 async fn build_join_response(
     engine: &Engine,
     state: &Arc<State>,

@@ -72,7 +72,9 @@ fn parse_filter(
     Ok(filter)
 }
 
-/// Reads the job's record only if the revision also changed something above or beside the path.
+/// Whether the event is a config change at or below `path`. The event names only a `scope` that
+/// covers all its changes. If that scope is an ancestor of `path`, the job's record is read to find
+/// the exact paths.
 fn event_changes_config_path(engine: &Engine, event: &Event, path: &ConfigPath) -> bool {
     let ClusterEventBody::Config { scope, job, .. } = &event.body else { return false };
     let scope = ConfigPath::from_unchecked(scope);

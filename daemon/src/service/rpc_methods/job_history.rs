@@ -52,8 +52,8 @@ async fn job_history(
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {
-        // A child job has the same user as its parent and ends after the parent began. The history
-        // indexes can filter by both user and time.
+        // The history has no index by parent job, so narrow the search by user and time instead. A
+        // child job has the same user as its parent, and ends after the parent was submitted.
         let (parent, _) =
             crate::pipeline::job_result_visibility::visible_job_record(&engine, &user, parent_id)?;
         request.filter.user.get_or_insert_with(|| parent.user.to_string());
@@ -141,8 +141,8 @@ fn search_history(
     Ok(page)
 }
 
-/// The longest time to wait for finished config changes to be marked committed. The master marks
-/// changes every 20 ms.
+/// The longest time to wait for finished config changes to reach the history. A change is archived
+/// once the master marks it committed, which the master does every 20 ms.
 const STAMPS_WAIT: Duration = Duration::from_millis(500);
 
 /// Waits until the changes made before this call are in the history, so that callers can read their
@@ -156,10 +156,11 @@ async fn wait_until_archived(engine: &Engine, at_call: &State) {
     }
 }
 
-/// Summarizes the matching jobs that are not yet in the history, newest first. These are the
-/// unfinished jobs, and the finished config changes that were already in `initial` (the state when
-/// the call began) and still wait for a lagging node. The summaries precede the first page
-/// regardless of its limit, and never appear on later pages.
+/// Summarizes the matching jobs that are not yet in the history, newest first. Unfinished jobs are
+/// included. So are finished config changes that still wait for a lagging node, if their jobs were
+/// already in `initial`, the state when the call began.
+///
+/// The summaries precede the first page regardless of its limit, and never appear on later pages.
 fn live_job_summaries(
     state: &State,
     initial: &State,

@@ -108,8 +108,9 @@ pub(super) const JOB_FILE: RpcMethodDeclaration = RpcMethodDeclaration {
     run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
 };
 
-/// `job_file` and `job_info` wait this long for a job's final record. A config change is marked
-/// committed a few milliseconds after its caller gets the response.
+/// The time for which `job_file` and `job_info` wait for an ended job's final record. The wait is
+/// needed because the record of a config change is finalized a few milliseconds after the job's
+/// caller gets its response.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
 
 async fn job_start(
@@ -150,8 +151,9 @@ async fn job_exec(
         return result_to_json(result);
     }
     let _awaits = ApplyWaiterCountGuard::begin(&engine.cluster);
-    // Collect the warnings about numeric parameters before the job is submitted. Validation
-    // converts numbers in lists to strings, so the job function cannot detect those numbers.
+    // Collect the warnings about numbers that were passed where strings are expected. This must
+    // happen before submission, because validation converts numbers in lists to strings and the job
+    // function then cannot detect them.
     let declaration =
         tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
             .map(|job| &job.declaration);
@@ -168,7 +170,8 @@ async fn job_exec(
         (None, _) => None,
         (Some(record), None) => Some(wait_for_committed_result(&engine, &call, &record).await),
         (Some(record), Some(until)) => {
-            // The caller's deadline also limits the wait for lagging nodes.
+            // Wait for the other nodes to apply the job's config change, but not beyond the
+            // caller's `wait_s`.
             let committed = wait_for_committed_result(&engine, &call, &record);
             tokio::time::timeout_at(until, committed).await.ok()
         }

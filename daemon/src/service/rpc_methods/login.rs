@@ -193,11 +193,12 @@ async fn set_first_password(
     user_init_response(&record)
 }
 
-/// The response of `user_init` for a caller whose secret was valid when the job began.
+/// Builds the response to `user_init` from the record of the job that set the password. The
+/// caller's one-time secret was already verified before the job was submitted.
 fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
     match record.outcome {
         Some(Outcome::Ok) => Ok(json!(true)),
-        // A timeout, cancellation or conflict changes nothing, just like a failure.
+        // None of these outcomes has set the password, so the one-time secret is still valid.
         Some(Outcome::Failed | Outcome::Timeout | Outcome::Cancelled | Outcome::Conflict) => {
             let why = record.result.result_desc.as_deref().unwrap_or("no password was set");
             let error = RpcError::new(ErrorCode::TooBusy, why);

@@ -1,6 +1,8 @@
-//! `config_get` with `reveal`: puts the secrets below `app` into the answer of `job_exec`.
+//! Implements the `reveal` parameter of `config_get`, which adds the decrypted secrets of the
+//! config section `app` to the response of `job_exec`.
 //!
-//! The job itself and its record have only commitments, so no secret reaches the log or a file.
+//! The secrets are added only after the job has ended. The job and its record see only their
+//! hashes, so no plaintext reaches the log or a file.
 
 use super::caller_name;
 use crate::engine::Engine;
@@ -28,7 +30,9 @@ pub(super) fn reject_reveal_in_job_start(
     }
 }
 
-/// The path whose secrets a call of `job_exec` asks for. Admission refuses a bad path.
+/// Returns the config path whose secrets a `job_exec` call wants revealed, or `None` if it wants
+/// none. A malformed path also gives `None`, because the job's parameter validation rejects it
+/// later.
 pub(super) fn path_to_reveal(
     job: &str,
     kwargs: &JobCallOptions,
@@ -46,8 +50,8 @@ pub(super) fn path_to_reveal(
     Ok(ConfigPath::parse(path).ok())
 }
 
-/// Replaces each commitment in `shown` by the sealed secret that `current` has for it.
-/// Returns `None` if one of them has changed.
+/// Replaces each secret's hash in the job output `shown` with the encrypted secret at the same path
+/// in the config node `current`. Returns `None` if a secret has changed since the job read it.
 fn replace_hashes_with_ciphertexts(shown: &mut Value, current: Option<&ConfigNode>) -> Option<()> {
     let is_commitment = |members: &serde_json::Map<String, Value>| {
         let digest = members.get("secret").and_then(Value::as_str);

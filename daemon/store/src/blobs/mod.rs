@@ -31,8 +31,8 @@ pub const BYTES_MAX: u64 = 1 << 30;
 /// The suffix of the file that lists a blob's jobs.
 const REFS_SUFFIX: &str = ".jobs";
 
-/// Free space is checked between chunks, so the number of concurrent fetches bounds how far they
-/// can overshoot the check.
+/// The maximum number of blobs that are fetched at once. Each fetch checks the free disk space only
+/// between chunks, so this limit bounds how much they can write between two checks.
 const FETCHES_MAX: usize = 2;
 
 /// An error of the blob store.
@@ -97,7 +97,8 @@ impl BlobStore {
         BlobStore { folder: data.join("blobs"), shared: Arc::default(), fetch_limit }
     }
 
-    /// Waits until this blob is not being fetched, and few others are.
+    /// Waits until no other task is fetching this blob and fewer than `FETCHES_MAX` fetches are
+    /// running.
     pub async fn acquire_fetch_permit(&self, digest: &str) -> KeyedPermit {
         self.fetch_limit.acquire(digest).await
     }
@@ -242,8 +243,8 @@ impl BlobStore {
             return Ok(all);
         }
         all.merge(new);
-        // Write a new file instead of appending. After a failed sync, appended content would still
-        // be readable and would wrongly appear durable.
+        // Replace the file instead of appending to it. If an append's sync failed, a retry would
+        // read the new references from the page cache and wrongly take them for durable.
         durable_file::replace_atomically(&path, all.to_text().as_bytes(), 0o600)?;
         Ok(all)
     }
@@ -251,7 +252,8 @@ impl BlobStore {
     /// Compacts a blob's references file. The ids of archived jobs are replaced by a single line,
     /// which stands for all history records up to the index `head`.
     ///
-    /// # Errors The disk failed.
+    /// # Errors
+    /// The disk failed.
     pub fn compact_refs(
         &self,
         digest: &str,

@@ -12,7 +12,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 pub(super) const FOLDER: &str = "given";
-/// Lifetime of a transfer marker, which outlasts the longest update.
+/// The age at which a transfer's marker file is deleted. It exceeds the duration of the longest
+/// firmware update.
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]

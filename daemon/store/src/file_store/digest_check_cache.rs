@@ -9,8 +9,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// For each inode, a fingerprint of its last change, its digest and the result. Both are 64-bit
-/// hashes, because a node has up to 200,000 such files.
+/// A cache of whether files match their SHA-256. The key is a hash of a file's device and inode
+/// number. The value is a hash of its ctime, its size, the expected digest and the result of the
+/// check. Both have only 64 bits to save memory, because a node has up to 200,000 files.
 #[derive(Debug, Default)]
 pub struct FileDigestCheckCache(Mutex<BTreeMap<u64, u64>>);
 
@@ -40,7 +41,8 @@ impl FileDigestCheckCache {
             .find(|it| fingerprint_check_result(metadata, digest, *it) == stored)
     }
 
-    /// Whether the file is intact, if it was hashed since its last change.
+    /// The cached result of checking the file against `digest`, or `None` if the file has not been
+    /// hashed since it last changed.
     pub fn cached_result(&self, path: &Path, digest: &str) -> Option<bool> {
         self.lookup(&fs::symlink_metadata(path).ok()?, digest)
     }
@@ -61,7 +63,9 @@ impl FileDigestCheckCache {
         })
     }
 
-    /// Notes a file that was just written. Call it after the rename, which counts as a change.
+    /// Records that a file that was just written matches `digest`, without hashing it again. Call
+    /// this after the final rename, because a rename changes the ctime and so invalidates the cache
+    /// entry.
     pub fn mark_intact(&self, path: &Path, digest: &str) {
         if let Ok(metadata) = fs::symlink_metadata(path) {
             self.lock()
@@ -69,7 +73,8 @@ impl FileDigestCheckCache {
         }
     }
 
-    /// Has every file hashed again, which finds damage by the disk itself.
+    /// Clears the cache, so that every file is hashed again. This detects disk corruption, which
+    /// does not change a file's metadata.
     pub fn clear_cached_results(&self) {
         self.lock().clear();
     }

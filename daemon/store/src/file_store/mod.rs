@@ -1,5 +1,5 @@
-//! The store for the files that State names by their SHA-256: firmware images and the files of
-//! buckets. Its directory is `<data>/images`.
+//! A content-addressed store for firmware images and the files of buckets, in `<data>/images`. The
+//! replicated state refers to each file by its SHA-256.
 
 mod bmc_transfer_markers;
 mod digest_check_cache;
@@ -23,7 +23,8 @@ pub const FOLDER: &str = "images";
 /// The directory in [`FOLDER`] for files that are still arriving.
 const INCOMING: &str = "incoming";
 
-/// The files of one node. Every method blocks.
+/// This node's content-addressed store of firmware images and bucket files. Every method does
+/// blocking I/O.
 #[derive(Debug)]
 pub struct FileStore {
     folder: PathBuf,
@@ -36,7 +37,8 @@ pub struct FileStore {
 pub struct FileStoreCommitReceipt {
     digest: String,
     is_new: bool,
-    /// The start of the file's grace period.
+    /// The time of the commit. From then on, the file is kept for a grace period even if nothing
+    /// references it.
     time: SystemTime,
 }
 
@@ -46,7 +48,7 @@ pub struct FirmwareStagingDir(pub PathBuf);
 
 impl Drop for FirmwareStagingDir {
     fn drop(&mut self) {
-        // The periodic sweep removes any leftovers.
+        // Ignore a failure, because the periodic garbage collection removes a leftover directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -106,14 +108,17 @@ impl FileStore {
         IncomingFile::create_in(&incoming)
     }
 
-    /// Durably stores a received file under the SHA-256 that it has.
+    /// Syncs a received file and renames it into the store, with the SHA-256 of its content as its
+    /// name.
     pub fn commit(&self, incoming: IncomingFile) -> io::Result<FileStoreCommitReceipt> {
         incoming.sync()?;
         crash_point("file.store.before");
         self.rename_into_store(incoming.path(), incoming.digest())
     }
 
-    /// Takes a commit back, unless the file was here before or has been asked for since.
+    /// Deletes the file that the commit of `receipt` stored. The file is kept if it existed before
+    /// that commit, or if its grace period has been restarted since, because another job may need
+    /// it.
     pub fn undo_commit(&self, receipt: &FileStoreCommitReceipt) -> io::Result<()> {
         let unreferenced = self.lock_unreferenced_since();
         match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {
@@ -134,13 +139,15 @@ impl FileStore {
         sync_folder_io(&self.folder).and(Ok(receipt))
     }
 
-    /// Removes what transfers left when the last run ended. Call it before any transfer begins.
+    /// Removes the partial files that the previous daemon process left behind. Call this before any
+    /// transfer begins.
     pub fn remove_incoming_files(&self) -> io::Result<()> {
         read_dir_ignoring_errors(&self.folder.join(INCOMING))
             .try_for_each(|entry| fs::remove_file(entry.path()))
     }
 
-    /// Keeps an unreferenced file for a whole grace period, because a job is about to name it.
+    /// Restarts the grace period after which an unreferenced file is deleted. Call this if a job is
+    /// about to reference the file.
     pub fn postpone_garbage_collection(&self, digest: &str) {
         self.lock_unreferenced_since().remove(digest);
     }
@@ -207,7 +214,8 @@ impl FileStore {
         unreferenced.extend(names.iter().map(|name| (name.clone(), since(name))));
         drop(unreferenced);
         for name in names {
-            // The lock is held until the file is gone, so that no upload relies on it meanwhile.
+            // Hold the lock until the file is deleted. Otherwise an upload of the same content
+            // could find the file and rely on it just before the deletion.
             let unreferenced = self.lock_unreferenced_since();
             match unreferenced.get(&name).filter(|since| is_older_than(**since, grace, now)) {
                 None => {}

@@ -96,8 +96,8 @@ pub(super) struct FetchedBackfillBatches {
 
 impl HistoryWriterHandle {
     fn lock_backfill(&self) -> MutexGuard<'_, FetchedBackfillBatches> {
-        // Ignore poisoning. The files are authoritative, and a panic leaves the list in its old or
-        // its new state.
+        // Ignore mutex poisoning. The `.part` files on disk are authoritative, and a panic cannot
+        // leave the in-memory list of batches half updated.
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -201,7 +201,8 @@ fn batch_file_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl FetchedBackfillBatches {
-    /// Loads the batches that an earlier run left, and removes the unusable ones.
+    /// Loads the fetched batches that the previous daemon process saved as `.part` files. Deletes
+    /// the files that are incomplete or not contiguous with the newer ones.
     pub(super) fn load_saved_batches(
         segment_set: &Arc<HistorySegmentSet>,
         segment_bytes: u64,
@@ -345,8 +346,8 @@ impl FetchedBackfillBatches {
         };
         let segment = Arc::new(HistorySegment::new(folder, oldest.first, extent));
         if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_segment(&segment)) {
-            // Remove the segment, because the next attempt may start at an older record and use
-            // another file name. Startup would treat the two overlapping files as corruption.
+            // Remove the new segment file. A retry may start at an older record and so use another
+            // file name, and the next startup would treat two overlapping segments as corruption.
             remove_if_exists(&path)?;
             return Err(error);
         }
@@ -399,7 +400,8 @@ fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(HistoryBlockHeader, &'
     header.matches_payload(stored).then_some((header, stored))
 }
 
-/// Reads a written batch; `None` if it is incomplete.
+/// Reads the record range and the boundary hashes of a batch's `.part` file. Returns `None` if the
+/// file is incomplete or corrupt.
 fn read_batch_file(path: &Path) -> Option<StoredBackfillBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = segment_scan::scan_segment(path, first, true).ok()?;

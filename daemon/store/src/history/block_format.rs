@@ -50,7 +50,8 @@ pub(super) const RECORD_OVERHEAD: usize = 36;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HistoryBlockHeader {
-    /// Whether pruned records may have digests.
+    /// Whether the block has format version 2, in which a record whose content was deleted (pruned)
+    /// may retain the digest of that content.
     has_digests: bool,
     pub(super) crc: u32,
     pub(super) first: u64,
@@ -128,7 +129,7 @@ impl HistoryBlockHeader {
         self.first + u64::from(self.count) - 1
     }
 
-    /// Bytes of header and records in the file.
+    /// The size of the block in the file: the header plus the compressed records.
     pub(super) fn size_on_disk(&self) -> u64 {
         HEADER_BYTES as u64 + u64::from(self.stored_bytes)
     }
@@ -182,7 +183,7 @@ pub(super) struct HistoryBlockRecord<'a> {
 }
 
 impl<'a> HistoryBlockRecord<'a> {
-    /// The record's stored form.
+    /// The record's JSON, or only its digest if the record was pruned.
     pub(super) fn body(&self) -> FullOrPrunedRecord<'a> {
         self.canonical.map_or(FullOrPrunedRecord::Pruned(self.digest), FullOrPrunedRecord::Full)
     }

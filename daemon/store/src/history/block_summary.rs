@@ -239,8 +239,8 @@ fn encode_flags(facts: &HistoryRecordIndexFields) -> u8 {
         HistoryRecordKindAndJob::Audit => 2,
         HistoryRecordKindAndJob::Tree | HistoryRecordKindAndJob::Other => 3,
     };
-    // Tree and Other records have no job kind, so the kind bits instead distinguish full
-    // configuration trees (0) from other records (3).
+    // Two bits normally hold the job kind. `Tree` and `Other` records are not jobs and share one
+    // subject code, so these bits tell them apart: 0 for `Tree` and 3 for `Other`.
     let kind = match facts.kind {
         _ if facts.subject == HistoryRecordKindAndJob::Tree => 0,
         _ if facts.subject == HistoryRecordKindAndJob::Other => 3,

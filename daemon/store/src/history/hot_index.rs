@@ -122,8 +122,9 @@ impl SledHotIndex {
 
 /// Opens sled, and waits up to [`LOCK_WAIT`] for its file lock.
 ///
-/// The background threads of a dropped `sled::Db` can still hold the lock. A failed open would
-/// count as damage, and the rebuilt index would have no named watermarks.
+/// The background threads of a dropped `sled::Db` can still hold the lock. Without the wait, the
+/// caller would take the failed open for corruption and rebuild the index. A rebuild loses the
+/// progress markers (watermarks) that other tasks store in the index.
 fn open_when_unlocked(folder: &Path) -> sled::Result<sled::Db> {
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
@@ -268,12 +269,13 @@ pub(super) fn revision_from_row_slot(key: &[u8], low: u8) -> Result<u64, HotInde
     Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }
 
-/// The key of an addendum.
+/// The index key that lists record `index` as an addendum of job `id`. An addendum is a record that
+/// adds a late result to a finished job.
 pub(super) fn addendum_key(id: JobId, index: u64) -> Vec<u8> {
     encode_key(b'a', &[&id.node.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes()])
 }
 
-/// The key of a watermark.
+/// The index key of a named progress marker (watermark).
 pub(super) fn watermark_key(name: &str) -> Vec<u8> {
     encode_key(b'm', &[name.as_bytes()])
 }

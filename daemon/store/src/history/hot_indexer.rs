@@ -38,7 +38,8 @@ pub(super) struct OpenedHotIndex {
     pub(super) rebuild_reason: Option<String>,
 }
 
-/// Opens the index and makes it agree with the segments.
+/// Opens the hot index and indexes the records that it lacks. An index that is unreadable or does
+/// not match the history's segments is deleted and rebuilt.
 pub(super) fn open(
     folder: &Path,
     segments: &HistorySegmentWriter,
@@ -102,8 +103,9 @@ impl OpenedHotIndex {
         for segment in segments.segments_to_seal() {
             let is_covered =
                 applied >= segment.last_index() && self.is_block_indexed(segment.first)?;
-            // Seal a segment now only if the hot index does not fully cover it. The background
-            // thread seals the other segments later, so that they do not delay startup.
+            // Lookups need either the hot index or the segment's own index file. If the hot index
+            // lacks records of this segment, build that file (seal the segment) now. The other
+            // segments are sealed in the background, so that they do not delay startup.
             if !is_covered {
                 seal_segment(&segment)?;
             }
@@ -115,8 +117,9 @@ impl OpenedHotIndex {
         };
         let file = segment.open()?;
         let locations = segment.block_locations()?;
-        // Index only the blocks that have records after the index `applied`. There are few such
-        // blocks, even if the process was killed.
+        // Index only the blocks with records after `applied`, the newest record that is already
+        // indexed. There are few such blocks even after a crash, because the index is synced
+        // periodically.
         let after = locations.partition_point(|place| place.first <= applied);
         for location in locations.iter().skip(after.saturating_sub(1)) {
             let block = segment.read_block(&file, *location)?;
@@ -267,12 +270,12 @@ pub(super) fn extract_block_index_fields(
         .collect()
 }
 
-/// Seals a segment on this thread.
+/// Seals a finished segment by building its index file, on the calling thread.
 pub(super) fn seal_segment(segment: &Arc<HistorySegment>) -> Result<(), HistoryError> {
     seal_segment_cancellable(segment, &AtomicBool::new(false))
 }
 
-/// Seals a segment; ends early with an error when `stop` is set.
+/// Seals a finished segment by building its index file. Returns an error early if `stop` is set.
 pub(super) fn seal_segment_cancellable(
     segment: &Arc<HistorySegment>,
     stop: &AtomicBool,

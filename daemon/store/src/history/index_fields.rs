@@ -12,7 +12,8 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 /// Maximum bytes of a job's reason that a history listing shows. The record has the full text.
 const NOTE_BYTES_MAX: usize = 120;
 
-/// The event name under which a pruned record is indexed, to distinguish it from a real event.
+/// The placeholder name under which a record is indexed after its content was deleted (pruned).
+/// Without it, the record would be mistaken for an event.
 const PRUNED: &str = "pruned";
 
 /// A job's id, `<node id>.<sequence>`.
@@ -49,7 +50,7 @@ impl std::fmt::Display for JobId {
 pub enum HistoryRecordKindAndJob {
     /// The record of this job.
     Job(JobId),
-    /// An addendum to the record of this job.
+    /// A late addition (addendum) to the record of this finished job.
     Addendum(JobId),
     /// An audit record about access.
     Audit,
@@ -83,7 +84,8 @@ pub struct HistoryRecordIndexFields {
     pub revision: Option<u64>,
     /// The job's reason, or the object that an audit record is about, truncated for listings.
     pub note: String,
-    /// An event's name. Block summaries of earlier versions have none.
+    /// The event's name, if the record is an event. It is empty if the fields come from an index
+    /// that an older daemon version wrote.
     pub event: String,
     /// The offset of the reporting node's clock from the master's.
     pub clock_offset_us: i64,
@@ -225,7 +227,8 @@ impl HistoryRecordIndexFields {
         self.ended.saturating_sub(self.clock_offset_us)
     }
 
-    /// The name under which the record is indexed.
+    /// The name that the index stores for the record: the job's name, the audit type, the event's
+    /// name, or `PRUNED` if the record's content was deleted.
     pub(super) fn job_or_event_name(&self) -> &str {
         match self.subject {
             HistoryRecordKindAndJob::Other if self.kind == Some(Kind::Read) => PRUNED,
@@ -234,8 +237,8 @@ impl HistoryRecordIndexFields {
         }
     }
 
-    /// Whether the record may be an event. This is inexact because earlier versions indexed no
-    /// event name.
+    /// Whether the record may be an event. Older daemon versions did not index event names, so an
+    /// event cannot always be told from a record of an unknown type.
     pub(super) fn may_be_event(&self) -> bool {
         self.subject == HistoryRecordKindAndJob::Other && self.job_or_event_name() != PRUNED
     }

@@ -61,7 +61,8 @@ pub(super) struct HistorySharedState {
     pub(super) backfill: Mutex<FetchedBackfillBatches>,
 }
 
-/// A record with its chain link. A pruned record has only the link and possibly a digest.
+/// A history record with its link in the hash chain. If the record's content was deleted (pruned),
+/// only the link and possibly the content's digest remain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordWithChainLink {
     /// The record's position in the chain.
@@ -396,8 +397,8 @@ impl History {
 
     /// The first index at or after `index` that a segment or the queue may hold.
     fn next_stored_index(&self, index: u64) -> u64 {
-        // Check the queue first, because a record is written to a segment before it leaves the
-        // queue.
+        // Check the write queue before the segments. A record is written to a segment before it
+        // leaves the queue, so this order cannot miss it.
         let pending = self.shared.queue.first_queued_index_from(index);
         let inside = || {
             self.shared
@@ -437,7 +438,8 @@ impl History {
         segment.or_else(|| self.shared.queue.first_queued_index_from(0))
     }
 
-    /// The missing records between `floor` and the newest, as inclusive ranges.
+    /// The inclusive index ranges of the records that this node lacks, from index `floor` up to the
+    /// newest record.
     pub fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         self.shared.gaps(floor)
     }
@@ -451,7 +453,8 @@ impl History {
         value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
     }
 
-    /// Verifies the checksums, order, hashes and second chain of all records written so far.
+    /// Verifies the checksums, the order and both hash chains of all records written so far.
+    /// `proven` gives the expected start and end of the chain over record digests.
     ///
     /// # Errors
     /// Fails on an I/O error. Corruption is listed in the report instead.

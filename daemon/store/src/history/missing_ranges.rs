@@ -22,8 +22,8 @@ impl HistorySharedState {
     /// The records at index `floor` or later that this node lacks, as inclusive ranges, oldest
     /// first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
-        // Read the head before the segments. Otherwise a segment added in between would look like a
-        // gap.
+        // Read the installed snapshot's chain head before the segment list. With the opposite
+        // order, a segment that is added between the two reads would look like a gap.
         let end = self.installed_snapshot_head().map_or(0, |head| head.index);
         let mut gaps = Vec::new();
         let mut next = floor;

@@ -15,9 +15,10 @@ pub struct HistoryOptions {
     /// and missing records are tracked as gaps. If `None`, all stored records remain, and replayed
     /// records are compared with them.
     pub expected: Option<Head>,
-    /// Retains records beyond `expected` and compares them with the replayed ones.
+    /// Whether stored records that are newer than `expected` are kept instead of truncated. They
+    /// are then compared with the records that the raft log replay delivers.
     pub keep_beyond: bool,
-    /// Bytes at which a segment is full.
+    /// The size in bytes at which a segment file is closed and a new one is started.
     pub segment_bytes: u64,
 }
 

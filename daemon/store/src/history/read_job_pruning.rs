@@ -252,7 +252,8 @@ impl SegmentRewriteFiles {
             .and_then(|()| rename(&self.segment.path, &pruned.path));
         if let Err(error) = replaced {
             self.discard();
-            // If restoring the index file fails, the segment is sealed again at the next start.
+            // Put the old index file back. If that fails too, the next startup rebuilds the file
+            // from the segment.
             let _ = fs::rename(&aside, &index);
             return Err(error);
         }
@@ -333,8 +334,8 @@ impl PrunedBlockBuilder {
         });
         let block = HistoryRecordBlock::from_records(self.first, self.previous, records);
         let offset = draft.read_lock_extent().bytes;
-        // Mark all earlier blocks as durable, because the file is only renamed after it is fully
-        // synced.
+        // The block header records the offset up to which the file is synced. Pass this block's own
+        // offset, because the temporary file is fully synced before it replaces the segment.
         let bytes = block
             .encode(offset, compressor)
             .map_err(HistoryError::io("compress for", &draft.path))?;

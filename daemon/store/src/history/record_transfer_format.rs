@@ -25,7 +25,7 @@ const BATCH_RAW_BYTES_MAX: u32 = 32 << 20;
 /// The version of the batch format.
 const VERSION: u8 = 1;
 
-/// A run of records without a gap.
+/// Consecutive history records that one node sends to another to fill a gap in its history.
 #[derive(Debug)]
 pub struct HistoryBackfillBatch(pub(super) HistoryRecordBlock);
 

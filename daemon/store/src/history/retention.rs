@@ -38,10 +38,10 @@ impl HistorySegmentSet {
 
 impl HistorySegmentWriter {
     /// Removes the segments that end below the record index `floor`, and returns how many were
-    /// removed. The sealing thread must not be working on any of them.
+    /// removed. The background thread that builds index files must not be working on any of them.
     ///
-    /// # Errors Fails on an I/O error. Files that were not deleted are removed after the next
-    /// start.
+    /// # Errors
+    /// Fails on an I/O error. Files that were not deleted are removed after the next start.
     pub(super) fn delete_segments_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
         let old = |segment: &&Arc<HistorySegment>| segment.last_index() < floor;
@@ -64,8 +64,8 @@ impl HistorySegmentWriter {
     }
 }
 
-/// Removes index files that have no segment. This happens if an index is rebuilt while its segment
-/// is dropped.
+/// Removes index files that have no segment. Such a file is left if a reader rebuilds it while
+/// retention deletes its segment.
 pub(super) fn remove_orphan_index_files(
     folder: &Path,
     files: &[PathBuf],

@@ -189,8 +189,8 @@ impl History {
             let rows = match self
                 .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
             {
-                // Without the hot index, the newest records are not found. The health check reports
-                // this.
+                // While the hot index is disabled, a search omits the records of segments that have
+                // no index file yet. The node's health check reports the disabled index.
                 Err(HistoryError::Index(HotIndexError::Disabled)) => Vec::new(),
                 rows => rows?,
             };

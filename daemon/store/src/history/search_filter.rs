@@ -22,7 +22,8 @@ pub enum HistoryRecordTypeFilter {
     Notable,
     /// Jobs that created a config revision.
     Changes,
-    /// Events of one of these types. Also matches events whose type the index does not record.
+    /// Events with one of these names. Also matches events whose name is unknown, because an older
+    /// daemon version indexed them without it.
     Events(&'static [&'static str]),
 }
 

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tiebeam_proto::chain::Hash;
 
-/// The last bytes of the file; the digit is the format.
+/// The magic bytes at the end of an index file. The digit is the format version.
 const MAGIC: &[u8; 4] = b"TBX1";
 
 /// Bytes of the footer.
@@ -37,7 +37,8 @@ pub(super) enum SegmentIndexSection {
     Summaries,
     /// One row per block summary: its first record, offset, length and record count.
     Runs,
-    /// Per block of the segment: first record, offset.
+    /// One row per block of the segment: the index of its first record, and its offset in the
+    /// segment file.
     Locations,
     /// For each search term, the numbers of the rows in `Runs` whose records contain the term.
     Terms,
@@ -77,11 +78,13 @@ pub(super) struct SegmentIndexFooter {
     pub(super) segment_bytes: u64,
     /// The earliest and latest end time of the segment's records.
     pub(super) times: (i64, i64),
-    /// Lowest and highest revision; (MAX, 0) if there is none.
+    /// The lowest and highest config revision that the segment's jobs created, or `(u64::MAX, 0)`
+    /// if they created none.
     pub(super) revisions: (u64, u64),
     /// The lowest and highest job sequence number among the segment's job records and addenda.
     pub(super) sequences: (u64, u64),
-    /// The number of unpruned read records, or `None` if they were not counted.
+    /// The number of records of read-only jobs that the segment still holds in full, or `None` if
+    /// they were not counted.
     pub(super) reads: Option<u64>,
     pub(super) previous: Hash,
     pub(super) head: Hash,
@@ -243,7 +246,7 @@ impl SegmentIndex {
         Ok(row)
     }
 
-    /// The number of rows whose prefix is at most `key`.
+    /// The number of rows in the sorted section whose key is at most `key`, found by binary search.
     fn count_rows_up_to_key<const N: usize>(
         &self,
         file: &File,

@@ -294,7 +294,8 @@ fn search_terms(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = Vec<u
     texts.into_iter().flatten().chain(outcome).chain(nodes)
 }
 
-/// A marker term in index files that contain event names. Files of earlier versions lack it.
+/// A search term that only marks an index file as having event names among its terms. Index files
+/// of older daemon versions lack the marker, so a search cannot use them to look up events by name.
 pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
 
 /// Encodes a search term. `field` is `n` for name, `u` for user, `d` for node, `o` for outcome or

@@ -2,7 +2,7 @@
 //!
 //! A segment grows until it is sealed. After that it is immutable, and its index file lists its
 //! blocks. Reads use `pread` and need no lock against the writer, because a block enters the block
-//! table only after it is completely written. The writer is [`super::append`].
+//! table only after it is completely written. The writer is [`super::segment_writer`].
 
 use super::block_format::{HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock};
 use super::segment_index::SegmentIndex;
@@ -24,13 +24,15 @@ pub(super) struct HistoryBlockLocation {
 pub(super) struct HistorySegmentExtent {
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
-    /// Index of the last record; one less than the first while there is none.
+    /// The index of the segment's last record. In an empty segment, it is one less than the index
+    /// that the first record will have.
     pub(super) last: u64,
     /// The hash of the last record.
     pub(super) head: Hash,
     /// Total size of the completely written blocks.
     pub(super) bytes: u64,
-    /// Every block, oldest first; empty once the segment is sealed.
+    /// The location of every block, oldest first. The list is empty once the segment is sealed,
+    /// because its index file then holds the locations.
     pub(super) locations: Vec<HistoryBlockLocation>,
     /// The index file, once the segment is sealed.
     pub(super) sealed: Option<Arc<SegmentIndex>>,
@@ -71,7 +73,8 @@ impl HistorySegment {
 
     /// Locks the segment's mutable state for reading. Hold the guard only briefly.
     pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, HistorySegmentExtent> {
-        // The lock guards plain fields, which no panic leaves half written.
+        // Ignore lock poisoning, because the guarded fields are simple values that a panic cannot
+        // leave half updated.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -18,7 +18,8 @@ pub(super) struct HistorySegmentScanResult {
     pub(super) locations: Vec<HistoryBlockLocation>,
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
-    /// Index of the last record; one less than the first if there is none.
+    /// The index of the segment's last record. In an empty segment, it is one less than the index
+    /// that the first record will have.
     pub(super) last: u64,
     pub(super) head: Hash,
     /// Bytes of valid blocks from the start.
@@ -78,7 +79,8 @@ pub(super) fn scan_segment(
 /// Bytes that are read at once.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// Reads a file in large chunks, because a block can be as small as one record.
+/// A buffered reader for a segment file. It reads large chunks, because a block can be as small as
+/// one record and one system call per block would be slow.
 struct ChunkedFileReader<'a> {
     file: File,
     path: &'a Path,

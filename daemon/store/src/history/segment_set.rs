@@ -20,7 +20,7 @@ const CACHE_BYTES: usize = 2 << 20;
 pub(super) struct HistorySegmentSet {
     pub(super) folder: PathBuf,
     segments: RwLock<Vec<Arc<HistorySegment>>>,
-    /// Most recently used first.
+    /// A cache of decompressed blocks, with the most recently used block first.
     cache: Mutex<VecDeque<Arc<HistoryRecordBlock>>>,
     /// Guards the files of sealed segments. Reading the files takes the read lock, and replacing
     /// them takes the write lock.
@@ -88,9 +88,9 @@ impl HistorySegmentSet {
             return Ok(None);
         };
         match self.read_and_cache_block(&segment, index) {
-            // Treat the block as absent if its segment was dropped during the read. A segment
-            // leaves the list before its files are deleted, so this check catches every such
-            // failure.
+            // Treat the block as absent if retention deleted its segment during the read. A segment
+            // is removed from the list before its files are deleted, so checking the list detects
+            // every such case.
             Err(_) if !self.contains(&segment) => Ok(None),
             read => read,
         }

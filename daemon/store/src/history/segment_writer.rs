@@ -29,7 +29,8 @@ use tiebeam_proto::record::Archived;
 pub struct HistoryOpenReport {
     /// The newest record's index; 0 if there is none.
     pub last: u64,
-    /// The bytes truncated from a torn tail. The log replay writes their records again.
+    /// The number of bytes of an incomplete last write (a torn tail) that were truncated. Replaying
+    /// the raft log writes their records again.
     pub torn_bytes: u64,
     /// The number of records that were truncated because they were newer than the replicated
     /// state's newest record.
@@ -102,7 +103,8 @@ impl HistorySegmentWriter {
             .mode(0o700)
             .create(folder)
             .map_err(HistoryError::io("make", folder))?;
-        // A crash may have come between the rename of a backfilled segment and the directory sync.
+        // Sync the directory first. The previous process may have crashed after it renamed a
+        // segment fetched from a peer into place, but before it synced the directory.
         sync_folder(folder)?;
         let mut opened = HistoryOpenReport::default();
         let segments = load_segments(folder, &mut opened)?;
@@ -237,8 +239,8 @@ impl HistorySegmentWriter {
         Ok(())
     }
 
-    /// Returns the delivered records that are new. A record that is already stored must have the
-    /// same hash.
+    /// Returns those `entries` that are not stored yet. Fails if an entry is already stored with a
+    /// different hash.
     pub(super) fn filter_new_records(
         &self,
         entries: Vec<RecordToAppend>,

@@ -76,8 +76,8 @@ impl HistoryVerifyReport {
         }
     }
 
-    /// Reports a problem if a record at or above `reads_below` was pruned. State allows pruning
-    /// only below that index.
+    /// Reports a problem if the content of a record at or above index `reads_below` was deleted
+    /// (pruned). The replicated state allows pruning only below that index.
     pub fn report_premature_pruning(&mut self, folder: &Path, reads_below: u64) {
         if self.pruned_to >= reads_below.max(1) {
             let what = format!(
@@ -98,7 +98,8 @@ impl HistoryVerifyReport {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryDigestChainBounds {
-    /// The first record of the second chain, or 0 if there is no second chain.
+    /// The index of the first record in the second hash chain, which covers record digests. It is 0
+    /// if there is no such chain.
     pub first: u64,
     /// The chain hash that precedes record `first`.
     pub begin: Hash,
@@ -128,7 +129,8 @@ pub fn verify_segments(
 /// must link to that hash. `proven` gives the expected start and end of the second hash chain,
 /// which covers record digests.
 ///
-/// # Errors As [`verify_segments`].
+/// # Errors
+/// As [`verify_segments`].
 pub fn verify_against_state(
     folder: &Path,
     begin: Head,
@@ -203,8 +205,9 @@ pub(super) fn verify_segments_with_lock<T>(
         }
         let path = segment_path(folder, *first);
         let _held = lock();
-        // Check for the index file before the scan, because a growing segment may be sealed while
-        // it is read.
+        // Check whether the index file exists before scanning the segment. A segment that grows and
+        // gets its index file during the scan would otherwise be compared with an index that covers
+        // more than was scanned.
         let is_sealed = index_path(folder, *first).exists();
         match segment_scan::scan_segment(&path, *first, nth + 1 == firsts.len()) {
             Ok(scan) => {

@@ -18,8 +18,8 @@ pub(super) const PENDING_RECORDS_MAX: usize = 8192;
 /// The limit of queued bytes. A single record is always accepted.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
-/// The time that a small block waits for more records. Readers see its records meanwhile, and a
-/// sync ends the wait.
+/// The time for which the writer thread waits for more records before it writes a small block.
+/// Readers find the records in the queue meanwhile. A sync request ends the wait early.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// A callback that runs after a sync and receives the index of the last durable record.
@@ -268,8 +268,8 @@ impl HistoryWriteQueueState {
         let before = self.pending.insert(index, pending);
         self.bytes = self.bytes + bytes - before.map_or(0, |old| old.record.canonical.len());
         self.untaken_bytes += bytes;
-        // Move the writer thread's position back before this record, so that the thread also
-        // processes a record that is queued a second time.
+        // Replay can queue a record that the writer thread has already taken. Move `taken` back
+        // before this record, so that the thread takes it again and removes it from the queue.
         self.taken = self.taken.min(index.saturating_sub(1));
     }
 

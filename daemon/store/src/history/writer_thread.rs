@@ -34,7 +34,8 @@ use tiebeam_proto::report::chain;
 /// Interval for syncing the segments without a request, so that the raft log can be compacted.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval for syncing the hot index. The sync only saves work at the next start.
+/// The interval for syncing the hot index. A sync is not needed for correctness, but leaves fewer
+/// records to index again after a crash.
 const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
 
 /// The interval for retrying a failed rebuild of the index.
@@ -69,7 +70,7 @@ pub struct HistoryMetrics {
     pub syncs: AtomicU64,
     /// Segments sealed.
     pub sealed: AtomicU64,
-    /// Segments from which read records were pruned.
+    /// The number of segments that were rewritten without the records of read-only jobs.
     pub pruned: AtomicU64,
     /// Records backfilled from a peer.
     pub filled: AtomicU64,
@@ -253,8 +254,8 @@ impl HistoryWriterHandle {
         let _ = self.shared.queue.push_command(HistoryWriterCommand::DropBelow(index));
     }
 
-    /// Stores a named watermark of this node. The watermark is lost if the hot index is rebuilt,
-    /// and `History::watermark` then returns `None`.
+    /// Stores a named progress marker (watermark) in this node's hot index. The marker is lost if
+    /// that index is rebuilt, and [`History::read_named_watermark`] then returns `None`.
     pub fn set_watermark(&self, name: &str, value: u64) {
         // Ignore errors, because a lost watermark only causes extra work at the next start.
         let _ = self
@@ -276,7 +277,7 @@ impl HistoryWriterHandle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HistorySegmentTaskKind {
     Seal,
-    /// Prunes read records below this index.
+    /// Removes the records of read-only jobs below this index from a segment.
     Prune(u64),
 }
 
@@ -314,8 +315,8 @@ impl HistoryWriter {
         let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
-            // Ignore the result, because a segment that is left unsealed is sealed at the next
-            // startup.
+            // Ignore the background task's result. If it left a segment without its index file,
+            // that file is built after the next start.
             let _ = sealing.join();
         }
         let failed = match worked {
@@ -437,9 +438,9 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Appends a block, retrying while the disk is full. Unlike a failed sync, such a write is safe
-    /// to repeat. Meanwhile the node releases its disk reserve and rejects new jobs, and readers
-    /// find the records in the queue.
+    /// Appends a block, and retries while the disk is full. A write that failed for lack of space
+    /// is safe to repeat, unlike a failed sync. Meanwhile the node frees its reserved disk space
+    /// and rejects new jobs, and readers find the records in the queue.
     fn append_retrying_on_full_disk(
         &mut self,
         entries: &[RecordToAppend],

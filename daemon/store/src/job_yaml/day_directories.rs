@@ -172,7 +172,8 @@ impl JobFileDir {
         Ok(true)
     }
 
-    /// Whether a limit is exceeded by enough to justify listing a directory for pruning.
+    /// Whether old job files should be deleted now. The file and byte limits may be exceeded by 1 %
+    /// first, because each cleanup has to list a whole directory.
     pub(super) fn should_prune(&self) -> bool {
         self.total.files > self.limits.files + self.limits.files / 100
             || self.total.bytes > self.limits.bytes + self.limits.bytes / 100
@@ -190,7 +191,8 @@ impl JobFileDir {
             let files = list_job_files(&day)?;
             let counted = (self.days.clone(), self.total);
             if files.is_empty() {
-                // The files were removed externally.
+                // Another program deleted this day's job files, so subtract them from the usage
+                // counters.
                 let gone = self.days.get(&day).copied().unwrap_or_default();
                 self.adjust_usage(&day, -(gone.files as isize), -(gone.bytes as i64));
             }

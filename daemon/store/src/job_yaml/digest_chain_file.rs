@@ -66,9 +66,9 @@ impl DigestChainFileTail {
                 _ => (index == first).then_some(begin),
             };
             let digest = record.canonical.as_deref().map(proof::digest).or(record.digest);
-            // Write no line if the previous link or this record's digest is unknown. The chain
-            // cannot continue after a corrupt record, because that record's link cannot be
-            // computed.
+            // Write no line if the previous link or this record's digest is unknown. The digest of
+            // a corrupt record cannot be computed, and neither can any later link, so the chain
+            // ends there.
             let Some((previous, digest)) = previous.zip(digest) else { continue };
             let line = ProofLine { digest: to_text(&digest), index, previous: to_text(&previous) };
             text.push_str(&line.to_line());

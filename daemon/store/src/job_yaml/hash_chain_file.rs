@@ -29,7 +29,8 @@ pub(super) struct HashChainFileWriter {
     /// The end time of the last appended record. Pruned records have no time of their own and are
     /// filed under this time.
     ended: i64,
-    /// The `proof.jsonl` files of the second chain, in the same directories.
+    /// The position of the last line in the `proof.jsonl` files. They lie next to the `chain.jsonl`
+    /// files and hold the second hash chain, which covers record digests.
     pub(super) proofs: DigestChainFileTail,
 }
 
@@ -125,7 +126,7 @@ fn append_to_day_file(day: &Path, name: &str, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
     let before = file.metadata()?.len();
     file.write_all(text.as_bytes()).inspect_err(|_| {
-        // Remove a partial line, because the same line is written again.
+        // Undo a partial write, because the retry appends the same lines again.
         let _ = file.set_len(before);
     })
 }
@@ -205,7 +206,8 @@ fn last_valid_chain_line(
     Ok(last)
 }
 
-/// Formats a record's line. The line of a pruned read record has no job id.
+/// Formats a record's line for `chain.jsonl`. The line has no job id if the record's content, which
+/// holds the id, was already deleted (pruned).
 fn format_line(link: &ChainLink, fields: &HistoryRecordIndexFields) -> String {
     let line = ChainLine {
         index: link.index,

@@ -54,8 +54,9 @@ impl JobFileRangeManifest {
         if self.written.is_some() { self.write() } else { Ok(()) }
     }
 
-    /// Writes `bounds.json`. A change of only `files_to` is not synced, because that bound advances
-    /// with every job and is reset at startup.
+    /// Writes `bounds.json` if the bounds have changed. The file is not synced if only the upper
+    /// bound `files_to` changed, because that bound advances with every job and is reset at startup
+    /// anyway.
     pub(super) fn write(&mut self) -> io::Result<()> {
         if self.written == Some(self.current) {
             return Ok(());

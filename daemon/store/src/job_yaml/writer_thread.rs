@@ -220,8 +220,9 @@ struct JobFileWorker<'a> {
     /// The index of the last record that retention had dropped when the per-day directories were
     /// last cleaned up.
     dropped_to: u64,
-    /// Whether `proof.jsonl` has been checked for missing lines. The check runs only once, because
-    /// a corrupt record leaves a permanent hole.
+    /// Whether `proof.jsonl` has been checked for missing lines, which are then written again. The
+    /// check runs only once per start. The line of a corrupt record can never be written, so a
+    /// repeated check would rewrite the files forever.
     is_proof_checked: bool,
     /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
@@ -234,7 +235,8 @@ fn run_writer_loop(
     metrics: &JobYamlWriterMetrics,
     stop_signal: &JobFileStopSignal,
 ) {
-    // This fails only on a system without niceness, where the thread keeps its priority.
+    // Lower this thread's CPU priority. Ignore a failure, because the thread also works at normal
+    // priority.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
     let mut options = Some(options);
     let mut worker = None;
@@ -404,9 +406,9 @@ impl<'a> JobFileWorker<'a> {
         };
         self.bounds.raise_lower_bound(cut);
         for day in &gone {
-            // Raise the bound past this day's files too. A job is filed under the day of its
-            // submission, so a job that ended later may have a record that the history still
-            // retains.
+            // Record in `bounds.json` that this day's job files may be missing, before they are
+            // deleted. A job's file is under the day of its submission, so the file of a job that
+            // ended later may belong to a record above `cut`.
             self.bounds.exclude_files_from_range(&list_job_files(day)?)?;
             remove_day_directory(day)?;
         }
@@ -420,8 +422,9 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes `bounds.json`, but only after the second hash chain has started. Before that, the
-    /// node could still be downgraded to a daemon version that does not keep the file up to date.
+    /// Writes `bounds.json`, but only once the history has its second hash chain, which covers
+    /// record digests. Until then, the node could be downgraded to a daemon version that does not
+    /// update the file, and stale bounds would make verification fail.
     fn write_range_manifest(&mut self) -> io::Result<()> {
         let first_proven = self.options.history.digest_chain_start().0;
         if first_proven == 0 {
@@ -476,7 +479,8 @@ impl<'a> JobFileWorker<'a> {
         }
     }
 
-    /// The index up to which the files of read jobs must be removed.
+    /// The history record index up to which the job files of read-only jobs must be deleted,
+    /// because those jobs' records have expired.
     fn read_job_prune_target(&self) -> u64 {
         self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
     }
@@ -542,7 +546,8 @@ impl<'a> JobFileWorker<'a> {
             Err(error) => return Err(io_error(error)),
         };
         let parsed = render::parse_record(&record.canonical);
-        // A record may be nested too deeply to parse as a `Value`.
+        // `parsed` is null if the record is nested too deeply to parse as a `Value`. In that case,
+        // extract the index fields directly from the JSON bytes.
         let fields = if parsed.is_null() {
             HistoryRecordIndexFields::from_json(&record.canonical)
         } else {

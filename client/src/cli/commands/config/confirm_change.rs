@@ -25,8 +25,8 @@ pub(super) struct PreviewedConfigChange<'a> {
     pub options: StartOptions,
     /// Skips the confirmation.
     pub yes: bool,
-    /// The config revision that had last changed the path when the user read the old value. Set
-    /// only if the user read it in an earlier step, as in `config edit`.
+    /// The revision of the path's last change, as of the time when the user read its value. Set
+    /// only if the user read the value in an earlier step, as in `config edit`.
     pub base_revision: Option<Value>,
 }
 
@@ -117,7 +117,8 @@ pub(super) fn last_change_revision(
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
 }
 
-/// The value for `expect_revision`: 0 if the diff shows that the path is new.
+/// Returns the value for the job parameter `expect_revision`: 0 if the diff creates the path, and
+/// otherwise `last_change`.
 fn expected_revision(diff: &Value, path: &str, last_change: Value) -> Value {
     let added = |change: &Value| {
         let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));

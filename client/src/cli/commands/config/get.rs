@@ -19,7 +19,7 @@ pub struct ConfigGetCommand {
     /// Print it as it was at this revision
     #[arg(long, value_name = "NUMBER")]
     revision: Option<u64>,
-    /// Print the secrets below `app` in clear; the history notes that
+    /// Print the secrets below `app` in plain text; this access is recorded in the history
     #[arg(long, conflicts_with = "revision")]
     reveal: bool,
     /// Wait until the value changes, and print the new one

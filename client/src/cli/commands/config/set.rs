@@ -27,7 +27,7 @@ pub struct ConfigSetCommand {
     /// The value
     #[arg(value_name = "VALUE", required = true, allow_negative_numbers = true)]
     value: Vec<String>,
-    /// Set it only if its last change was in this revision, or with 0 only if it does not exist
+    /// Set the value only if the path last changed in this revision; 0 means it must not exist
     #[arg(long, value_name = "NUMBER")]
     expect_revision: Option<u64>,
     #[command(flatten)]
@@ -70,7 +70,8 @@ pub fn render_change_diff(result: &ResultObject, screen: &OutputSettings) -> Str
     let diff = result.result_output.as_ref().or(planned).unwrap_or(&Value::Null);
     match diff {
         Value::Null if !screen.json => String::new(),
-        // Some jobs return the diff as one field of their output.
+        // With `-j`, print the output unchanged. Otherwise render the diff, which some jobs return
+        // in the field `diff` of their output.
         diff if screen.json => screen.render_value(diff),
         diff if diff["diff"].is_array() => config_diff::render_config_diff(&diff["diff"], screen),
         diff => config_diff::render_config_diff(diff, screen),

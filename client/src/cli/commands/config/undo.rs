@@ -15,7 +15,7 @@ use serde_json::json;
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigUndoCommand {
-    /// The job that made the change, 11.982, or its revision, 41
+    /// The id of the job that made the change (e.g. 11.982), or its revision (e.g. 41)
     #[arg(value_name = "JOB|REVISION")]
     change: String,
     #[command(flatten)]

@@ -105,7 +105,8 @@ fn add(
     let plugin = PluginFolder::read(folder)?;
     let client = session.client()?;
     let archive = plugin.pack()?;
-    // A dry run must not replace the archive to which the operator may want to go back.
+    // Upload a dry run's archive under another name. It would otherwise overwrite the archive of an
+    // installed version, which the operator may need for a rollback.
     let suffix = if options.dry_run { "-planned" } else { "" };
     let file = format!("{}-{}{suffix}.tar", plugin.manifest.name, plugin.manifest.version);
     let bar = TransferProgressBar::new("copying to the other nodes");

@@ -11,7 +11,7 @@ use tiebeam_proto::plugin::{
     ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, MANIFEST_FILE, PluginManifest, ProgramFile,
 };
 
-/// The leftovers of tools, which no program needs.
+/// Directories of development tools, which are left out of the archive.
 const SKIPPED_NAMES: [&str; 3] = [".git", "__pycache__", ".mypy_cache"];
 
 pub(super) struct PluginFolder {
@@ -21,7 +21,7 @@ pub(super) struct PluginFolder {
     pub manifest: PluginManifest,
 }
 
-/// An archive in memory, which the upload reads like a file.
+/// A plug-in's tar archive in an in-memory file (memfd), so that the upload can open it by path.
 pub(super) struct PackedPlugin(File);
 
 impl PackedPlugin {
@@ -34,7 +34,8 @@ fn read_error(path: &Path) -> impl Fn(io::Error) -> CliError + use<'_> {
     |source| CliError::File { what: "read", path: path.to_owned(), source }
 }
 
-/// Adds the files below `prefix`, and returns their size.
+/// Adds the permission bits of each file below `prefix` to `modes`, and returns the files' total
+/// size in bytes.
 fn collect_files(
     root: &Path,
     prefix: &str,
@@ -67,7 +68,8 @@ fn collect_files(
 }
 
 impl PluginFolder {
-    /// `root` may also be the path of the declaration.
+    /// Lists a plug-in's files and parses its manifest. `root` is the plug-in's folder, or the path
+    /// of its `plugin.yaml`.
     pub fn read(root: &Path) -> Result<PluginFolder, CliError> {
         let root = match root.parent().filter(|_| root.ends_with(MANIFEST_FILE)) {
             Some(parent) => Path::new(".").join(parent),

@@ -1,4 +1,5 @@
-//! `tiebeam plugin run`: installs a plug-in in a new `tiebeamd dev` of one node, and runs a job.
+//! `tiebeam plugin run`: starts a temporary single-node cluster with `tiebeamd dev`, installs a
+//! plug-in in it, and runs one of the plug-in's jobs.
 
 use super::read_and_pack::PluginFolder;
 use crate::cli::output::cli_error::CliError;
@@ -16,7 +17,8 @@ fn quote_shell_command(words: &[&str]) -> String {
     Vec::from_iter(words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")))).join(" ")
 }
 
-/// The labels that make the one node match these selectors.
+/// Returns the labels that the temporary cluster's only node needs in order to match these node
+/// selectors.
 fn labels_matching_selectors(selectors: &[String]) -> serde_json::Map<String, serde_json::Value> {
     let label = |selector: &String| {
         let group = selector.strip_prefix("group:").map(|group| ("group", group));
@@ -25,7 +27,8 @@ fn labels_matching_selectors(selectors: &[String]) -> serde_json::Map<String, se
     selectors.iter().filter_map(label).collect()
 }
 
-/// Replaces this process with the cluster's, so that signals and the exit status pass through.
+/// Runs a plug-in's job in a temporary cluster. This process is replaced by `tiebeamd dev` (exec),
+/// so that signals and the exit status pass through.
 pub(super) fn run(
     folder: &Path,
     job: &str,
@@ -57,7 +60,8 @@ pub(super) fn run(
     let mut cluster =
         Command::new(if beside.exists() { beside.as_path() } else { Path::new("tiebeamd") });
     cluster.args(["dev", "--quiet", "--nodes", "1", "--listen", &listen, "--exec", &script]);
-    // No variable may lead the commands to the operator's real cluster.
+    // Remove the `TIEBEAM_*` environment variables, because they could direct the script's commands
+    // to the operator's real cluster.
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"TIEBEAM_"))
     {

@@ -205,9 +205,9 @@ impl<'a> DeviceActionContext<'a> {
         Ok(found.into_values().next().unwrap_or_default())
     }
 
-    /// Probes until some node manages to run the device's `state` check. A probe that no node could
-    /// run must not count as an unresponsive machine. Otherwise a healthy machine would get the
-    /// hardest escalation step.
+    /// Probes the device until some node manages to run its `state` check. A probe that no node
+    /// could run must not count as an unresponsive machine. Otherwise a healthy machine would be
+    /// restarted by the most forceful method.
     pub async fn poll_until_state_check_runs(
         &self,
         checks: &[DeviceCheck],
@@ -284,8 +284,8 @@ impl<'a> DeviceActionContext<'a> {
             Some(known) => known.node,
             None => Box::pin(choose).await?,
         };
-        // Use the default policy for a job that was submitted at the previous feature level,
-        // because some nodes may still run the older version.
+        // Send no policy flags for a job that was submitted before the cluster's feature level
+        // supported them. Some nodes may still run a version that does not know these flags.
         let policy = if self.current_job()?.own_device_action().is_some()
             || job.excludes_queue_from_deadline()
         {

@@ -220,9 +220,9 @@ pub(crate) fn action_permit_scope(
     params: &Params,
 ) -> JobPermitScope {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
-    // A caller without permits (delegated rights) gets no authorization here, unless the caller may
-    // issue permits or the call names one device. Such a call may be a child job, which always
-    // targets one device and inherits its parent job's permits.
+    // Return early if no permit (delegated right) can matter: the caller holds none, may not issue
+    // any, and names several devices. A call for one device is always examined, because it may be a
+    // child job that inherits its parent job's permits.
     if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
         return JobPermitScope::default();
     }

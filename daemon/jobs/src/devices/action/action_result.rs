@@ -6,7 +6,8 @@ use serde_json::Value;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct DeviceActionOutput {
-    /// The job's outcome, or a more specific word such as `left off`.
+    /// The job's outcome, or a more specific result such as `left off`, which means that the
+    /// machine's power was cut and not restored.
     pub result: Option<String>,
     /// The protocol, escalation step or program that was used. It is null for a device without a
     /// BMC.

@@ -1,7 +1,7 @@
 //! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
 //! `action_params` validates the call. `multi_device` starts a child job for each device, and
-//! `dry_run` previews the action. For one device, `device_handle` polls and sends requests,
+//! `dry_run` previews the action. For one device, `action_context` polls and sends requests,
 //! `preconditions` and `quorum_guard` check the rules, and `slurm_drain` takes the device out of
 //! Slurm. The action itself is in `set_power`, `restart_escalation` or `run_program`.
 //!

@@ -16,8 +16,8 @@ use tiebeam_proto::{Outcome, RpcError, natural};
 
 /// Default number of concurrent child jobs, if `batch` is not given.
 const DEFAULT_CONCURRENCY: usize = 50;
-/// Maximum number of concurrent child jobs. The scheduler considers only the first thousand waiting
-/// jobs.
+/// Maximum number of concurrent child jobs. It stays well below the 1,000 waiting jobs that the job
+/// scheduler examines at a time.
 pub(crate) const CONCURRENCY_MAX: usize = 200;
 /// The default failure limit for large restarts, as (devices, failures). A restart of more than
 /// that many devices stops after that many failures, so that a kernel which does not boot cannot

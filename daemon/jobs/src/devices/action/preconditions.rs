@@ -42,8 +42,8 @@ pub(crate) fn restart_limit_reason(
         .then(|| format!("it was restarted {count} times within a day; per_day is {limit}"))
 }
 
-/// Checks the preconditions of a device action once per job, and records which advice rule
-/// recommended the action, if any.
+/// Checks the preconditions of a device action once per job. If one of the rules that recommend
+/// actions for a device's status recommends this action, the job records that rule.
 pub(crate) async fn check_preconditions_once(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
@@ -55,8 +55,8 @@ pub(crate) async fn check_preconditions_once(
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
-    // Skip the remaining checks for a job that was submitted before the feature level that records
-    // the target device. Such a job may already have sent its request.
+    // Skip the remaining checks for a job that was submitted before a cluster upgrade, and so has
+    // no recorded target device. Such a job may already have sent its request.
     if job.own_device_action().is_none() {
         return Ok(());
     }
@@ -66,7 +66,7 @@ pub(crate) async fn check_preconditions_once(
     machine.memoize(ADVICE_KEY, admitted).await.map(drop)
 }
 
-/// Checks the preconditions for starting the action. Returns the system as the BMC reported it.
+/// Checks the preconditions for starting the action. Returns the BMC's report on the machine.
 pub(crate) async fn check_preconditions(
     machine: &DeviceActionContext<'_>,
 ) -> Result<BmcSystem, JobError> {

@@ -1,5 +1,5 @@
 //! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
-//! time, and the primaries of databases leave them first.
+//! time, and any database primary on them is switched over first.
 
 use super::action_context::DeviceActionContext;
 use super::action_params::DeviceActionKind;
@@ -160,9 +160,9 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
     let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
-        // Decline after the timeout. Decline immediately if the job has no device action of its own
-        // in State. Such a job was submitted at the previous feature level, and cannot acquire a
-        // lock while it runs.
+        // Decline after the timeout. A job without a recorded target device is declined
+        // immediately, because it was submitted before a cluster upgrade and cannot acquire a lock
+        // while it runs.
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
             || machine.current_job()?.own_device_action().is_none()
         {

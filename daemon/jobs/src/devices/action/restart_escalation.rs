@@ -83,7 +83,8 @@ impl DeviceRestartEscalation<'_> {
         for (at, rung) in
             rungs.iter().enumerate().filter(|(_, rung)| **rung != RebootEscalationStep::Tell)
         {
-            // Name a program step by its index, because command keys appear in file names and URLs.
+            // Use the step's index as the command key of a program step. Command keys appear in
+            // file names and URLs, where a program's name may not be valid.
             let key = if matches!(rung, RebootEscalationStep::Program(_)) {
                 format!("program-{at}")
             } else {
@@ -215,8 +216,8 @@ impl DeviceRestartEscalation<'_> {
             set_power::power_back_on(machine, key).await?;
             watched = attempt.poll_until_outcome(machine, 2).await;
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
-            // A stopping job cannot poll any more, so send a power-on request without reading the
-            // power state. Power-on does not harm a running machine.
+            // A job that was cancelled or timed out cannot poll any more, so send a power-on
+            // request without reading the power state. Power-on does not harm a running machine.
             self.is_left_off = !self
                 .send_power_restore(
                     &format!("{key}-on"),

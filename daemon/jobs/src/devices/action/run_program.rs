@@ -11,7 +11,8 @@ use tiebeam_core::device_action::DeviceCommandFlags;
 use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
-/// Number of trailing output bytes in the job's result. The command's record holds more.
+/// Number of trailing bytes of the program's output that the job's result includes. The command's
+/// record in the job history holds more.
 const OUTPUT_BYTES: usize = 2000;
 
 /// Performs `device_run` on one device.

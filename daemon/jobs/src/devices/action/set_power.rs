@@ -73,8 +73,8 @@ pub(super) async fn set_power(
     }
 }
 
-/// Powers on a machine that an escalation step left off, without checking preconditions. `key`
-/// identifies that step.
+/// Powers on a machine that a step of a reboot's escalation ladder left off, without checking
+/// preconditions. `key` identifies that step among the job's memoized values.
 pub(super) async fn power_back_on(
     machine: &DeviceActionContext<'_>,
     key: &str,

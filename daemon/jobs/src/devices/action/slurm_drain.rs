@@ -46,7 +46,8 @@ pub(crate) struct DeviceSlurmStatus {
     /// version ran the query.
     #[serde(default)]
     jobs: u64,
-    /// The error from `squeue`, if it failed. Only `state` can then indicate running jobs.
+    /// The error from `squeue`, if it failed. In that case, only Slurm's node state shows whether
+    /// jobs are running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_error: Option<String>,
 }
@@ -149,8 +150,8 @@ pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Res
         return Ok(());
     }
     let begin = async {
-        // Check the quorum first, so that the caller does not wait days for a refusal that is
-        // already certain.
+        // Check first that the raft quorum survives if this machine goes down. Otherwise the caller
+        // could wait days for the drain, only to have the action refused.
         machine
             .wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok())
             .await;

@@ -42,8 +42,9 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
     }
 }
 
-/// Waits up to `up_s` until vCenter reconnects to a restarted host. A vCenter host has no ssh login
-/// to test, and a machine that is still booting would miss the next shutdown request.
+/// Waits until vCenter reconnects to a restarted ESXi host, at most for the device's boot timeout
+/// (`up_s`). The reconnection shows that the host has booted, since there is no ssh login to test.
+/// A host that is still booting would miss the next shutdown request.
 pub async fn wait_for_vcenter_reconnect(
     operation: &FirmwareFlashState<'_>,
 ) -> Result<(), JobError> {
@@ -125,7 +126,8 @@ async fn poll_stable_version(
     let mut last = None;
     let mut agreeing = 0;
     let mut steady = operation.start_poll_timer();
-    // Remember our task, because the BMC may drop it before the version is confirmed.
+    // Remember the BMC task of this update, because the BMC may delete it before the version is
+    // confirmed.
     let mut own_task = None;
     loop {
         let polled = operation.poll_bmc().await?;

@@ -38,7 +38,7 @@ pub struct FirmwareFlashState<'a> {
     pub task: Option<String>,
     /// One error message for each attempt that wrote nothing.
     pub attempts: Vec<String>,
-    /// Whether the BMC may have received the image.
+    /// Whether the BMC may have received the image, and so may be writing it.
     pub may_write: bool,
     /// Whether the image waits in the BMC for a restart.
     pub is_staged: bool,
@@ -103,8 +103,9 @@ impl<'a> FirmwareFlashState<'a> {
         if self.machine.now_s() >= self.deadline_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
-        // Append a raft entry periodically to persist the cluster time. If the master dies, the
-        // time that elapsed after its last entry is not counted.
+        // Memoize the cluster time periodically, which appends a raft entry. A new master resumes
+        // the cluster time from the last entry, so without these entries a failover would extend
+        // the update's time limit.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s

@@ -1,7 +1,7 @@
 //! Flashes one image to one firmware target, using short BMC requests with polls between them.
 //!
 //! The steps are `preflight`, `write_image` (the BMC writes the image), `restart` (if needed) and
-//! `confirm_version`. `shared_state` holds the state that the steps share.
+//! `confirm_version`. `flash_state` holds the state that the steps share.
 
 mod confirm_version;
 mod flash_state;
@@ -34,7 +34,8 @@ struct FirmwareFlashOutput {
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     to: String,
-    /// Absent if the job ended before its first attempt.
+    /// The BMC task and the errors of the write attempts. `None` if the job ended before its first
+    /// attempt.
     #[serde(flatten)]
     write: Option<FirmwareWriteAttempts>,
 }
@@ -146,9 +147,9 @@ async fn abort_flash(
                 JobError::Failed(text)
             });
         }
-        // The probe process sends the DELETE only if the BMC task is waiting for a restart. Any
-        // HTTP status in the response therefore proves that the BMC holds the image and will write
-        // it at the next restart.
+        // The request to delete the BMC task did not succeed. The probe process sends that HTTP
+        // DELETE only if the task is waiting for a restart. Any HTTP status in the response
+        // therefore proves that the BMC holds the image and will write it at the next restart.
         let receipt = flash_state::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }

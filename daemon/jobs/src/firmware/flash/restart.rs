@@ -325,8 +325,8 @@ async fn shut_down_or_reboot(
     }
 }
 
-/// Whether no BMC task is running. A machine may have restarted unnoticed between two polls, in
-/// which case it may already be writing the firmware.
+/// Whether no BMC task is running. Check this before repeating a restart request: the machine may
+/// have restarted unnoticed between two polls, and may already be writing the firmware.
 async fn is_bmc_idle(operation: &FirmwareFlashState<'_>) -> Result<bool, JobError> {
     let polled = operation.poll_bmc().await?;
     Ok(polled.firmware.tasks.iter().all(|task| task.phase != BmcTaskPhase::Running))

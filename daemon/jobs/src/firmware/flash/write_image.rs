@@ -330,8 +330,9 @@ impl InFlightFirmwareWrite {
             if let Some(task) =
                 tasks.iter().find(|t| t.phase == BmcTaskPhase::Running && !t.is_unclear)
             {
-                // The task is running, so remove it from the tasks known before this attempt. Its
-                // next state then counts as new, even if that state equals the earlier one.
+                // Remove the running task from `known`, the snapshot of the BMC's tasks from before
+                // this attempt. The task's next state then counts as a result of this attempt, even
+                // if it equals the state in the snapshot.
                 known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
@@ -364,9 +365,9 @@ impl InFlightFirmwareWrite {
                 let served =
                     if is_open { self.query_download_progress(operation).await } else { None };
                 let written = self.decide_outcome(own_task, served, quiet);
-                // A failure in the update service's status may be old or new, because the message
-                // is the same for both. If the write otherwise looks successful and has no task of
-                // its own, report its outcome as unclear.
+                // The BMC's update service may report a failure from this attempt or from an
+                // earlier one, and the message does not tell them apart. If the write otherwise
+                // looks successful but has no BMC task, report its outcome as indeterminate.
                 let failure =
                     tasks.iter().find(|t| t.is_service_state && t.phase == BmcTaskPhase::Failed);
                 if own_task.is_none()
@@ -426,8 +427,8 @@ impl InFlightFirmwareWrite {
             }
             _ if !quiet.has_elapsed_poll_intervals(patience) => return None,
             (None, Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
-            // An unfinished task counts as written even without a complete download, because some
-            // BMCs download the image only during the restart.
+            // Treat the image as accepted if its BMC task is still unfinished, even without a
+            // complete download. Some BMCs download the image only during the restart.
             (Some(task), _) if task.is_unfinished() => FirmwareWriteOutcome::Yes,
             _ => FirmwareWriteOutcome::NotTaken(format!(
                 "{}{}",
