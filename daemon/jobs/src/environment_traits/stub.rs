@@ -107,11 +107,15 @@ stub! {
         Err(not_provided_error("seal"))
     }
     fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool { false }
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce { panic_not_provided("derive") }
-    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
-        Err(not_provided_error("derive_plaintext"))
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+        panic_not_provided("derive")
     }
-    fn check_certificate(&self, offer: &CertificateCheckRequest) -> Result<CheckedCertificate, JobError> {
+    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+        Err(not_provided_error("derive_secret_plaintext"))
+    }
+    fn check_certificate(&self, offer: &CertificateCheckRequest)
+        -> Result<CheckedCertificate, JobError>
+    {
         Err(not_provided_error("check_certificate"))
     }
     fn certificates(&self) -> Value { panic_not_provided("certificates") }
@@ -133,7 +137,7 @@ stub! {
         Err(not_provided_error("find_job_by_id"))
     }
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
-        Err(not_provided_error("last_success"))
+        Err(not_provided_error("previous_successful_job"))
     }
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         Err(not_provided_error("config_at_revision"))
@@ -153,8 +157,10 @@ stub! {
     fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool { true }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
     fn health(&self) -> Value { panic_not_provided("health") }
-    fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
-        panic_not_provided("wait_published")
+    fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64)
+        -> StubFuture<bool>
+    {
+        panic_not_provided("wait_for_config_published")
     }
     fn query_or_restart_daemon(&self, node: u32, ending: String)
         -> StubFuture<Option<DaemonProcessInfo>>
@@ -172,7 +178,7 @@ stub! {
     fn write_support_archive(&self, request: SupportArchiveRequest)
         -> StubFuture<Result<WrittenSupportArchive, JobError>>
     {
-        Box::pin(async { Err(not_provided_error("collect_debug")) })
+        Box::pin(async { Err(not_provided_error("write_support_archive")) })
     }
 }
 
@@ -186,7 +192,7 @@ stub! {
     fn call_image_store(&self, node: u32, request: FirmwareImageStoreRequest)
         -> StubFuture<Result<Value, String>>
     {
-        Box::pin(async { Err(not_provided_error("image_request").to_string()) })
+        Box::pin(async { Err(not_provided_error("call_image_store").to_string()) })
     }
 }
 
@@ -198,13 +204,15 @@ stub! {
     fn query_volume_on_node(&self, node: u32, request: VolumeNodeRequest)
         -> StubFuture<Result<Value, String>>
     {
-        Box::pin(async { Err(not_provided_error("query_node").to_string()) })
+        Box::pin(async { Err(not_provided_error("query_volume_on_node").to_string()) })
     }
     fn cancel_backup(&self, job: u64, user: String) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("cancel_backup")) })
     }
-    fn propose_failover_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
-        Box::pin(async { Err(not_provided_error("propose_step")) })
+    fn propose_failover_step(&self, step: DatabaseStepProposal)
+        -> StubFuture<Result<(), JobError>>
+    {
+        Box::pin(async { Err(not_provided_error("propose_failover_step")) })
     }
 }
 
@@ -215,11 +223,15 @@ stub! {
     }
     fn is_file_unavailable(&self, path: &str) -> bool { false }
     fn has_all_files(&self, node: u32) -> StubFuture<bool> { Box::pin(async { true }) }
-    fn read_plugin_manifest(&self, archive: FileDigestAndSize) -> StubFuture<Result<PluginManifest, JobError>> {
-        Box::pin(async { Err(not_provided_error("read_plugin")) })
+    fn read_plugin_manifest(&self, archive: FileDigestAndSize)
+        -> StubFuture<Result<PluginManifest, JobError>>
+    {
+        Box::pin(async { Err(not_provided_error("read_plugin_manifest")) })
     }
-    fn query_plugin_system_user(&self, node: u32, plugin: String) -> StubFuture<Result<String, String>> {
-        Box::pin(async { Err(not_provided_error("plugin_user_on").to_string()) })
+    fn query_plugin_system_user(&self, node: u32, plugin: String)
+        -> StubFuture<Result<String, String>>
+    {
+        Box::pin(async { Err(not_provided_error("query_plugin_system_user").to_string()) })
     }
     fn bucketfs_port(&self) -> Option<u16> { None }
 }

@@ -10,10 +10,10 @@
 //! | key | value |
 //! |---|---|
 //! | `b`, first record of a block | the block's summary |
-//! | `j`, node, sequence / 64 | for each of up to 64 jobs, the sequence's low 6 bits and the record
-//! | | `a`, node, sequence, record | empty; the key lists an addendum of that job | | `r`, revision
-//! / 64 | the same as `j`, for up to 64 revisions | | `m`, name | the record up to which the named
-//! task of this node has got |
+//! | `j`, node, sequence / 64 | for up to 64 jobs: the sequence's low 6 bits, and the record |
+//! | `a`, node, sequence, record | empty; the key lists an addendum of that job |
+//! | `r`, revision / 64 | the same as `j`, for up to 64 revisions |
+//! | `m`, name | the last record that the named task of this node has handled |
 //!
 //! Jobs and revisions are packed into shared rows. A separate sled row would cost ten times as much
 //! time and memory as the 9 bytes that it holds.

@@ -1,6 +1,6 @@
 //! Reads the index file of a sealed segment, which has sorted tables by user, job and time.
 //!
-//! The file is written once by [`super::seal`] and never changes. Only its footer stays in memory,
+//! The file is written once by [`super::segment_index_writer`] and never changes. Only its footer stays in memory,
 //! about 300 bytes per segment. Tables are searched on disk. The file holds only derived data, and
 //! is rebuilt from the segment if it is missing or corrupt.
 //!

@@ -162,7 +162,7 @@ impl<'a> DeviceActionContext<'a> {
         self.ensure_not_stopped()
     }
 
-    /// Like [`Run::memoize`], but records nothing if the raft term has changed since this handle
+    /// Like [`Run::memoize_across_reruns`], but records nothing if the raft term has changed since this handle
     /// was created.
     pub async fn memoize<T: Serialize + DeserializeOwned>(
         &self,
