@@ -256,3 +256,32 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A primary is read-only below 256 MiB of free space.
+      - alert: TiebeamDeviceDown
+        expr: max by (job, device) (tiebeam_device_down) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.device }} is off or does not answer. Run tiebeam devices."
+      - alert: TiebeamFirmwareFailed
+        expr: max by (job, device) (tiebeam_firmware_failed) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The update of {{ $labels.device }} failed. Run tiebeam what-happened with its name."
+      - alert: TiebeamFirmwareUpdateFailed
+        expr: >-
+          max by (job) (increase(tiebeam_firmware_updates_failed_total[1h])) > 0
+          unless on (job) tiebeam_firmware_failed
+        labels: {severity: warning}
+        annotations:
+          summary: An update failed before it wrote. Run tiebeam history --name firmware_update.
+      - alert: TiebeamFeedStuck
+        expr: max by (job, feed) (tiebeam_feed_stuck) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The feed {{ $labels.feed }} sends nothing. Run tiebeam exec feed_list."
+      - alert: TiebeamFeedFailing
+        expr: max by (job, feed) (tiebeam_feed_failing unless tiebeam_feed_stuck == 1) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The feed {{ $labels.feed }} cannot reach its receiver. Run tiebeam exec feed_list."

@@ -85,3 +85,10 @@ pub const PERMITS_BYTES_MAX: usize = 8 << 20;
 pub const RECORDS_READ_MAX: usize = 200_000;
 /// Maximum number of config changes that one query about a config path scans.
 pub const CHANGES_SCANNED_MAX: usize = 2_000_000;
+
+/// The oldest probe result that `device_status` reuses, in seconds.
+pub const PROBE_MAX_AGE_S_MAX: i64 = 3600;
+/// The longest timeout of `device_status` in seconds. Clients wait only a minute for a response.
+pub const PROBE_TIMEOUT_S_MAX: i64 = 55;
+/// The form of a job's id, as a regular expression for JSON Schemas.
+pub const JOB_ID_PATTERN: &str = r"^[1-9][0-9]*\.[1-9][0-9]*$";

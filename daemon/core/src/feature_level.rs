@@ -54,10 +54,12 @@ pub const PLUGINS: u32 = 15;
 pub const API_TOKENS: u32 = 16;
 /// From this feature level on, there are templates.
 pub const TEMPLATES: u32 = 17;
+/// From this feature level on, a feed's filter can leave out child jobs.
+pub const FEED_PARTS: u32 = 18;
 
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = TEMPLATES + 1;
+pub const NEXT: u32 = FEED_PARTS + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

@@ -4,7 +4,15 @@
 
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::ConfigTree;
+use crate::public_url::PublicUrl;
 use serde_json::{Value, json};
+
+/// The least and the greatest value of `history.bytes_max`.
+pub const HISTORY_BYTES: (i64, i64) = (0, 1 << 50);
+/// The least and the greatest value of `history.reads_keep_count`.
+pub const READS_KEEP_COUNT: (i64, i64) = (100, 1_000_000_000);
+/// The least and the greatest value of `history.reads_keep_days`.
+pub const READS_KEEP_DAYS: (i64, i64) = (1, 365);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterSettingType {
@@ -12,6 +20,8 @@ pub enum ClusterSettingType {
     Int(i64, i64),
     /// One of these strings.
     Word(&'static [&'static str]),
+    /// A [`PublicUrl`], or the empty string.
+    Url,
 }
 
 /// The definition of a cluster-wide setting.
@@ -27,25 +37,39 @@ pub struct ClusterSettingDeclaration {
 }
 
 /// Every setting.
-pub const SETTINGS: [ClusterSettingDeclaration; 9] = [
+pub const SETTINGS: [ClusterSettingDeclaration; 11] = [
+    ClusterSettingDeclaration {
+        section: "console",
+        key: "public_url",
+        kind: ClusterSettingType::Url,
+        default: "\"\"",
+        about: "The URL of a reverse proxy in front of the nodes; links in notifications use it",
+    },
+    ClusterSettingDeclaration {
+        section: "devices",
+        key: "probe_every_s",
+        kind: ClusterSettingType::Int(0, 3600),
+        default: "0",
+        about: "Seconds between the master's probes of all devices, for the metrics; 0: no probes",
+    },
     ClusterSettingDeclaration {
         section: "history",
         key: "bytes_max",
-        kind: ClusterSettingType::Int(0, 1 << 50),
+        kind: ClusterSettingType::Int(HISTORY_BYTES.0, HISTORY_BYTES.1),
         default: "0",
         about: "Bytes of the history; a node's own bound holds if it is less; 0: only that one",
     },
     ClusterSettingDeclaration {
         section: "history",
         key: "reads_keep_count",
-        kind: ClusterSettingType::Int(100, 1_000_000_000),
+        kind: ClusterSettingType::Int(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1),
         default: "100000",
         about: "How many records of reads are kept, the newest ones; older ones are pruned",
     },
     ClusterSettingDeclaration {
         section: "history",
         key: "reads_keep_days",
-        kind: ClusterSettingType::Int(1, 365),
+        kind: ClusterSettingType::Int(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1),
         default: "7",
         about: "After how many days, by cluster time, records of reads are pruned, however few",
     },
@@ -137,6 +161,7 @@ impl ClusterSettingDeclaration {
         match self.kind {
             ClusterSettingType::Int(least, most) => format!("an integer from {least} to {most}"),
             ClusterSettingType::Word(words) => format!("one of {}", words.join(", ")),
+            ClusterSettingType::Url => "https://HOST[:PORT][/PATH], or empty".to_owned(),
         }
     }
 
@@ -144,7 +169,7 @@ impl ClusterSettingDeclaration {
     pub fn type_name(&self) -> &'static str {
         match self.kind {
             ClusterSettingType::Int(..) => "int",
-            ClusterSettingType::Word(_) => "str",
+            ClusterSettingType::Word(_) | ClusterSettingType::Url => "str",
         }
     }
 
@@ -156,6 +181,9 @@ impl ClusterSettingDeclaration {
             }
             ClusterSettingType::Word(words) => {
                 value.as_str().is_some_and(|word| words.contains(&word))
+            }
+            ClusterSettingType::Url => {
+                value.as_str().is_some_and(|url| url.is_empty() || PublicUrl::parse(url).is_some())
             }
         };
         let name = || format!("{}.{}", self.section, self.key);
@@ -182,7 +210,7 @@ pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
-/// The value of a setting of type `ClusterSettingType::Word`.
+/// The value of a setting that is a word or a URL.
 pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
     let setting = ClusterSettingDeclaration::find(section, key)
         .expect("the program asks for its own settings");

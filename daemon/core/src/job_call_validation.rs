@@ -6,11 +6,11 @@
 use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
 use crate::config_validation::{is_posix_account_name, is_user_name};
 use crate::feature_level;
-use crate::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use crate::job_declaration::{AllowedParamValues, JobDeclaration, Param, ParamType, Params};
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
-use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
+use tiebeam_proto::limits::{JOB_ID_PATTERN, NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
@@ -48,6 +48,9 @@ pub struct JobCallOptions {
 const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, \
                     not_before, start_within_s, base_revision, plan, confirm_within_s";
 
+/// One year.
+const SECONDS_MAX: u32 = 31_536_000;
+
 fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }
@@ -70,6 +73,27 @@ impl JobCallOptions {
             kwargs.parse_option(key, value)?;
         }
         Ok(kwargs)
+    }
+
+    /// The JSON Schema of the options that [`JobCallOptions::parse`] accepts.
+    pub fn json_schema() -> Value {
+        let seconds = json!({"type": "number", "minimum": 0, "maximum": SECONDS_MAX});
+        let period = json!({"type": "number", "exclusiveMinimum": 0, "maximum": SECONDS_MAX});
+        let properties = json!({
+            "params": {"type": "object"},
+            "dry_run": {"type": "boolean"},
+            "volatile": {"type": "boolean"},
+            "request_id": {"type": "string", "pattern": "^\\S+$", "maxLength": REQUEST_ID_CHARS_MAX},
+            "wait_s": seconds,
+            "reason": {"type": "string", "maxLength": REASON_BYTES_MAX},
+            "deadline_s": period,
+            "not_before": {"type": "string", "format": "date-time"},
+            "start_within_s": period,
+            "base_revision": {"type": "integer", "minimum": 0},
+            "plan": {"type": "string", "pattern": JOB_ID_PATTERN},
+            "confirm_within_s": {"type": "number", "minimum": 1, "maximum": CONFIRM_WITHIN_MAX_S},
+        });
+        json!({"type": "object", "properties": properties, "additionalProperties": false})
     }
 
     fn parse_option(&mut self, key: &str, value: &Value) -> Result<(), RpcError> {
@@ -144,10 +168,10 @@ fn parse_seconds(key: &str, value: &Value) -> Result<Option<f64>, RpcError> {
     match value {
         Value::Null => Ok(None),
         Value::Number(number) => match number.as_f64() {
-            Some(seconds) if (0.0..=31_536_000.0).contains(&seconds) => Ok(Some(seconds)),
+            Some(seconds) if (0.0..=f64::from(SECONDS_MAX)).contains(&seconds) => Ok(Some(seconds)),
             _ => Err(invalid_parameter_error(
                 key,
-                format!("`{key}` must be from 0 to 31536000 seconds"),
+                format!("`{key}` must be from 0 to {SECONDS_MAX} seconds"),
             )),
         },
         _ => Err(invalid_parameter_error(key, format!("`{key}` must be a number of seconds"))),
@@ -325,6 +349,7 @@ pub fn check_params(
             return Err(invalid_parameter_error(param.name, text));
         }
     }
+    declaration.params.iter().try_for_each(|param| check_range(param, &params))?;
     (declaration.precheck)(&params)?;
     if let Some(job) = declaration.plugin {
         job.validate_param_values(&params)?;
@@ -357,6 +382,21 @@ pub fn warn_about_non_string_values(declaration: &JobDeclaration, params: &Param
         }
     }
     warnings
+}
+
+fn check_range(param: &Param, params: &Params) -> Result<(), RpcError> {
+    let name = param.name;
+    let AllowedParamValues::Range(least, most) = param.allowed else { return Ok(()) };
+    let given = params.get(name).and_then(Value::as_i64);
+    if given.is_none_or(|number| (least..=most).contains(&number)) {
+        return Ok(());
+    }
+    let text = if most == i64::MAX {
+        format!("`{name}` must be at least {least}")
+    } else {
+        format!("`{name}` must be from {least} to {most}")
+    };
+    Err(invalid_parameter_error(name, text))
 }
 
 fn unknown_param_error(declaration: &JobDeclaration, name: &str) -> RpcError {

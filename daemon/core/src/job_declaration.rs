@@ -8,6 +8,7 @@ use crate::job_targets::JobTargets;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
+use tiebeam_proto::limits::JOB_ID_PATTERN;
 use tiebeam_proto::{Kind, RpcError};
 
 /// A job's validated parameters. Every key is declared, and every value has its declared type.
@@ -79,7 +80,7 @@ impl ParamType {
                 json!({"type": "string", "pattern": "^[a-z_][a-z0-9_.@-]{0,31}$"})
             }
             ParamType::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
-            ParamType::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
+            ParamType::JobId => json!({"type": "string", "pattern": JOB_ID_PATTERN}),
             ParamType::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),
             ParamType::IntOrLine => json!({"type": ["integer", "string"]}),
             ParamType::Float => json!({"type": "number"}),
@@ -109,6 +110,16 @@ pub enum JobParamRedaction {
     Secret,
 }
 
+/// The values of its type that a parameter may have.
+#[derive(Clone, Copy, Debug)]
+pub enum AllowedParamValues {
+    Any,
+    /// An integer within these bounds, both included. Admission refuses others.
+    Range(i64, i64),
+    /// One of these words. The job's own parser refuses others, and may accept older spellings.
+    OneOf(&'static [&'static str]),
+}
+
 /// The declaration of a job parameter.
 #[derive(Clone, Copy, Debug)]
 pub struct Param {
@@ -123,6 +134,7 @@ pub struct Param {
     pub about: &'static str,
     /// JSON pointers to the parts of the parameter's value in which every scalar must be a string.
     pub strings: &'static [&'static str],
+    pub allowed: AllowedParamValues,
 }
 
 impl Param {
@@ -140,7 +152,47 @@ impl Param {
                 &[]
             };
         let secrecy = JobParamRedaction::Open;
-        Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
+        let allowed = AllowedParamValues::Any;
+        Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings, allowed }
+    }
+
+    /// Sets the bounds of an integer, both included.
+    #[must_use]
+    pub const fn with_range(self, least: i64, most: i64) -> Param {
+        Param { allowed: AllowedParamValues::Range(least, most), ..self }
+    }
+
+    /// Sets the lower bound of an integer.
+    #[must_use]
+    pub const fn with_minimum(self, least: i64) -> Param {
+        self.with_range(least, i64::MAX)
+    }
+
+    /// Lists the words that the job accepts.
+    #[must_use]
+    pub const fn with_choices(self, words: &'static [&'static str]) -> Param {
+        Param { allowed: AllowedParamValues::OneOf(words), ..self }
+    }
+
+    fn json_schema(&self) -> Value {
+        let mut schema = self.kind.json_schema();
+        schema["description"] = json!(self.about);
+        if self.secrecy != JobParamRedaction::Open {
+            schema["writeOnly"] = json!(true);
+        }
+        if !self.strings.is_empty() {
+            schema["x-strings"] = json!(self.strings);
+        }
+        match self.allowed {
+            AllowedParamValues::Any => {}
+            AllowedParamValues::OneOf(words) => schema["enum"] = json!(words),
+            AllowedParamValues::Range(least, i64::MAX) => schema["minimum"] = json!(least),
+            AllowedParamValues::Range(least, most) => {
+                schema["minimum"] = json!(least);
+                schema["maximum"] = json!(most);
+            }
+        }
+        schema
     }
 
     /// Marks the JSON pointers within the value that must be strings. The empty pointer is the
@@ -410,15 +462,7 @@ impl JobDeclaration {
         let mut required = Vec::new();
         let mut any_of = Vec::new();
         for param in self.params {
-            let mut schema = param.kind.json_schema();
-            schema["description"] = json!(param.about);
-            if param.secrecy != JobParamRedaction::Open {
-                schema["writeOnly"] = json!(true);
-            }
-            if !param.strings.is_empty() {
-                schema["x-strings"] = json!(param.strings);
-            }
-            properties.insert(param.name.to_owned(), schema);
+            properties.insert(param.name.to_owned(), param.json_schema());
             if param.mandatory && param.substitutes.is_empty() {
                 required.push(param.name);
             } else if param.mandatory {

@@ -44,6 +44,7 @@ pub mod membership;
 pub mod node_observation;
 pub mod path_lock;
 pub mod plugins;
+pub mod public_url;
 pub mod raft_proposal;
 pub mod replicated_state;
 pub mod saved_plans;

@@ -1,6 +1,13 @@
 // Builds and parses the console's URLs.
 
-export const ROOT = "/console/";
+/** The console's path. Behind a reverse proxy it may have a prefix. */
+export const ROOT = new URL("..", import.meta.url).pathname;
+
+/**
+ * The name of an entry in the browser's storage. Two clusters behind one proxy share an origin.
+ * @param {string} name
+ */
+export const storageKey = (name) => (ROOT === "/console/" ? name : ROOT + name);
 
 /**
  * @typedef {{rest: string, query: Record<string, string>, draw: () => void, refresh: () => void}}

@@ -88,3 +88,36 @@ export async function readOrThrow(job, params) {
   if (why) throw new Refusal(why);
   return read(job, params);
 }
+
+/**
+ * Wraps a slow or costly load, so that it runs in the background and at most once per interval.
+ * @template T
+ * @param {() => Promise<T>} load @param {number} intervalMs @param {() => void} onLoaded
+ */
+export function backgroundLoader(load, intervalMs, onLoaded) {
+  let dueAt = 0;
+  const loader = {
+    /** @type {T | undefined} */
+    value: undefined,
+    /** @type {Error | undefined} */
+    error: undefined,
+    isLoading: false,
+    async start() {
+      if (loader.isLoading) return;
+      loader.isLoading = true;
+      try {
+        loader.value = await load();
+        loader.error = undefined;
+      } catch (error) {
+        loader.error = /** @type {Error} */ (error);
+      }
+      loader.isLoading = false;
+      dueAt = Date.now() + intervalMs;
+      onLoaded();
+    },
+    startIfDue() {
+      if (Date.now() >= dueAt) loader.start();
+    },
+  };
+  return loader;
+}

@@ -6,7 +6,10 @@ import { html, render } from "./lib/lit-html.js";
 import { watchEvents } from "./news.js";
 import { config } from "./pages/config.js";
 import { database, databases } from "./pages/databases.js";
+import { device } from "./pages/device.js";
 import { devices } from "./pages/devices.js";
+import { feeds } from "./pages/feeds.js";
+import { firmware } from "./pages/firmware.js";
 import { job } from "./pages/job.js";
 import { jobs } from "./pages/jobs.js";
 import { catalogue } from "./pages/catalogue.js";
@@ -29,6 +32,9 @@ const PAGES = new Map(
     databases,
     "databases/": database,
     devices,
+    "devices/": device,
+    feeds,
+    firmware,
     jobs,
     "jobs/": job,
     start: catalogue,

@@ -1,11 +1,12 @@
 // Notifies pages of cluster events. One visible tab long-polls on behalf of all tabs, because a
 // browser allows only six connections per host without HTTP/2. Hidden tabs do not poll.
 
+import { storageKey } from "./address.js";
 import { call, pause } from "./api.js";
 
 const KINDS = ["stage", "command", "config", "node", "cluster", "master"];
 const WAIT_S = 20;
-const channel = new BroadcastChannel("news");
+const channel = new BroadcastChannel(storageKey("news"));
 
 /** @param {() => void} notify @param {AbortSignal} signal */
 async function pollEvents(notify, signal) {
@@ -34,7 +35,9 @@ export function watchEvents(notify) {
     polling.abort();
     if (document.hidden) return;
     const { signal } = (polling = new AbortController());
-    navigator.locks.request("news", { signal }, () => pollEvents(notify, signal)).catch(() => {});
+    navigator.locks
+      .request(channel.name, { signal }, () => pollEvents(notify, signal))
+      .catch(() => {});
     notify();
   };
   channel.addEventListener("message", notify);

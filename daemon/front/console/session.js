@@ -1,15 +1,18 @@
 // Login and session handling. The token is in an HttpOnly cookie and is valid only together with
 // this origin's key. Tabs share the key and the session through `localStorage`.
 
+import { ROOT, storageKey } from "./address.js";
 import { html, render } from "./lib/lit-html.js";
 
 /**
  * @typedef {{user: string, cluster: string, members: Record<string, string>, idle_s: number,
- *   cancels_all: boolean, renewed: number}} Session
+ *   cancels_all: boolean, device_probe_s: number, renewed: number}} Session
  */
 
 /** Request timeout. The slowest device probe takes a minute. */
 const TIMEOUT_MS = 70_000;
+const STORED_SESSION = storageKey("session");
+const STORED_KEY = storageKey("key");
 const dialog = document.createElement("dialog");
 /** @type {(() => void)[]} */
 const loginWaiters = [];
@@ -20,7 +23,7 @@ let isRenewing = false;
 const logoutAbort = new AbortController();
 
 /** @returns {Session | null} */
-const storedSession = () => JSON.parse(localStorage.getItem("session") ?? "null");
+const storedSession = () => JSON.parse(localStorage.getItem(STORED_SESSION) ?? "null");
 
 /** The session that the displayed data belongs to. */
 export const session = () => activeSession;
@@ -31,10 +34,10 @@ export async function post(path, body, options = {}) {
   const never = new Promise(() => {});
   const isLoggedOut = () => path === "rpc" && logoutAbort.signal.aborted;
   if (isLoggedOut()) return never;
-  const key = localStorage.getItem("key") ?? crypto.randomUUID();
-  localStorage.setItem("key", key);
+  const key = localStorage.getItem(STORED_KEY) ?? crypto.randomUUID();
+  localStorage.setItem(STORED_KEY, key);
   const renewedAt = storedSession()?.renewed;
-  const response = await fetch(`/console/${path}`, {
+  const response = await fetch(ROOT + path, {
     method: options.method ?? "POST",
     headers: { "Tiebeam-Key": key, "Content-Type": "application/json" },
     body: JSON.stringify(body),
@@ -48,7 +51,7 @@ export async function post(path, body, options = {}) {
   );
   // A delayed 401 for the old token must not end a newer session.
   if (response.status === 401 && storedSession()?.renewed === renewedAt) {
-    localStorage.removeItem("session");
+    localStorage.removeItem(STORED_SESSION);
     syncDialog();
   }
   return response;
@@ -70,7 +73,7 @@ async function openSession(credentials) {
       : "The user or the password is wrong.";
   if (!response?.ok) return "This node cannot log you in now. Try again.";
   localStorage.setItem(
-    "session",
+    STORED_SESSION,
     JSON.stringify({ ...(await response.json()), renewed: Date.now() }),
   );
   syncDialog();
@@ -81,7 +84,7 @@ async function openSession(credentials) {
 function syncDialog() {
   const now = storedSession();
   // Reload, so that one user's data is never shown to another.
-  if (activeSession && (now ? now.user !== activeSession.user : !localStorage.getItem("key")))
+  if (activeSession && (now ? now.user !== activeSession.user : !localStorage.getItem(STORED_KEY)))
     return location.reload();
   if (!now) return dialog.open ? undefined : showLogin("");
   activeSession = now;
@@ -150,7 +153,8 @@ export async function logOut() {
   logoutAbort.abort();
   isRenewing = true;
   await post("session", {}, { method: "DELETE" }).catch(() => {});
-  localStorage.clear();
+  localStorage.removeItem(STORED_KEY);
+  localStorage.removeItem(STORED_SESSION);
   location.reload();
 }
 

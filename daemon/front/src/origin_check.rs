@@ -30,7 +30,8 @@ impl OriginOrHostHeaderError {
                 "requests of web pages are refused; rpc.origins lists those allowed"
             }
             OriginOrHostHeaderError::Host => {
-                "this host name is not a node's; rpc.hosts lists those allowed"
+                "this host name is not a node's; rpc.hosts lists those allowed. \
+                 For a reverse proxy, set the general setting console.public_url"
             }
         }
     }

@@ -174,7 +174,7 @@ async fn route_request(
         return origin_check::cors_preflight_response(found.allowed_methods());
     }
     if web_console::is_browser_at_root(&parts) && has_console() {
-        return http_response::redirect(web_console::ROOT);
+        return http_response::redirect(web_console::ROOT_FROM_TOP);
     }
     if !found.allows_method(&parts.method) {
         let response = http_response::method_not_allowed(found.allowed_methods());

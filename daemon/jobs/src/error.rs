@@ -1,10 +1,8 @@
 //! The errors that a job function can return, and the job outcome for each error.
 
 use serde_json::Value;
-use std::ops::RangeInclusive;
 use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::config_validation::ConfigViolation;
-use tiebeam_core::job_declaration::Params;
 use tiebeam_core::live_job::CommandGiveUpReason;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
@@ -127,19 +125,4 @@ impl From<ConfigViolation> for JobError {
 /// the parameter's value.
 pub(crate) fn invalid_param(field: impl Into<String>, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
-}
-
-/// Refuses an integer parameter that is given and out of bounds.
-pub(crate) fn check_param_range(
-    params: &Params,
-    name: &str,
-    bounds: RangeInclusive<i64>,
-) -> Result<(), RpcError> {
-    match params.get(name).and_then(Value::as_i64) {
-        Some(number) if !bounds.contains(&number) => {
-            let (least, most) = bounds.into_inner();
-            Err(invalid_param(name, format!("`{name}` must be from {least} to {most}")))
-        }
-        _ => Ok(()),
-    }
 }

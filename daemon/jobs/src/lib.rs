@@ -31,6 +31,7 @@ mod history;
 pub mod job_context;
 mod job_definition;
 mod job_execution;
+pub mod job_subject;
 mod jobs;
 mod node_batches;
 mod node_selector;

@@ -3,7 +3,7 @@
 //! If any node fails, the job fails, and the output has each node's result. If any node's result is
 //! unknown, the job is indeterminate.
 
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::node_selector;
 use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
@@ -27,7 +27,8 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
     "stop_after_failures",
     ParamType::Int,
     "start no more groups after this many nodes have failed; the remaining nodes are `not_run`",
-);
+)
+.with_minimum(1);
 
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
 pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
@@ -38,7 +39,7 @@ pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
             "`batch` must be a number of nodes or a share: 3 or \"20%\"",
         ));
     }
-    check_param_range(params, "stop_after_failures", 1..=i64::MAX)
+    Ok(())
 }
 
 #[derive(Clone, Debug)]

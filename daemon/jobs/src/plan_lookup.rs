@@ -33,3 +33,8 @@ pub fn is_firmware_plan(record: &JobRecord) -> bool {
     let output = record.result.result_output.as_ref();
     *record.name == *FIRMWARE_UPDATE && output.is_some_and(|output| output["next"].is_string())
 }
+
+/// Whether a call of `firmware_update` changes machines. Any other call only makes a plan.
+pub(crate) fn applies_firmware_plan(params: &tiebeam_core::job_declaration::Params) -> bool {
+    params.contains_key("plan") || params.get("unseen").is_some_and(|unseen| unseen == true)
+}

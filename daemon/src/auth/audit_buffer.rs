@@ -90,6 +90,9 @@ pub struct AuditBuffer {
     /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
+    /// The last time at which the sum of suppressed events was due. A flood keeps starting new
+    /// minutes in `minute_since_ms`, so the sum has a time of its own.
+    sum_due_ms: u64,
     /// A summary of the events that got no audit record of their own: their number, the time of the
     /// first one, and the log index that was applied at that time.
     suppressed: Option<(u64, Time, Option<u64>)>,
@@ -214,7 +217,10 @@ impl AuditBuffer {
     /// a minute.
     pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AuditRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
-        let sum_is_due = is_over(self.minute_since_ms, MINUTE_MS);
+        let sum_is_due = is_over(self.sum_due_ms, MINUTE_MS);
+        if sum_is_due {
+            self.sum_due_ms = now_ms;
+        }
         self.take_records(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
     }
 

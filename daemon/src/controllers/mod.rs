@@ -7,6 +7,7 @@ mod controller_job_runner;
 mod cron;
 pub mod database_failover;
 mod deferred_jobs;
+pub mod device_probe;
 mod device_return_to_service;
 mod firmware_snapshot_expiry;
 mod template_rollout;

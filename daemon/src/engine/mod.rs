@@ -10,6 +10,7 @@ pub mod cluster_yaml_revision;
 pub mod config_read_permission;
 pub mod config_secrets;
 pub mod database_statuses;
+pub mod device_states;
 pub mod event_subscriptions;
 pub mod history_scan;
 pub mod hourly_quota;
@@ -78,6 +79,8 @@ pub struct Engine {
     pub host: LocalCommandRunner,
     /// The child process that polls devices.
     pub probe: probe_process::DeviceProbeProcessHandle,
+    /// Empty unless this node is the master and `devices.probe_every_s` is set.
+    pub device_states: arc_swap::ArcSwapOption<device_states::ProbedDeviceStates>,
     pub database_statuses: database_statuses::DatabaseStatusTable,
     /// This member's firmware images and bucket files.
     pub file_store: Arc<tiebeamd_store::file_store::FileStore>,

@@ -17,6 +17,12 @@ use tiebeamd_store::history::HistoryError;
 pub struct HistoryUnreadable;
 
 impl Engine {
+    /// The ids of a job's ancestors, starting with its parent.
+    pub fn ancestor_job_ids(&self, job: &str) -> Vec<String> {
+        let parent = |id: &str| Some(self.job_record(id).ok()??.0.part_of()?.0.to_owned());
+        std::iter::successors(parent(job), |id| parent(id)).collect()
+    }
+
     /// Returns the record of a live or archived job, and whether the job has ended. Returns `None`
     /// if there is no such job.
     ///

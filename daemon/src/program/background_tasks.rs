@@ -77,6 +77,7 @@ pub fn spawn_background_loops(
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
         ("database-agents", postgres_agent_supervisor::run_database_agents(engine.clone()).boxed()),
         ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),
+        ("device-probe", controllers::device_probe::run_device_probe(engine.clone()).boxed()),
         ("volume-scan", database_problems::scan_volume_directories(engine.clone()).boxed()),
     ];
     for (name, task) in loops {

@@ -155,12 +155,18 @@ pub(crate) fn validate_options(options: &ClusterInitOptions) -> Result<(), InitE
     if options.advertise.as_deref().is_some_and(|text| settings::split_host_port(text).is_none()) {
         return name("--advertise must be HOST:PORT");
     }
-    let socket = std::path::absolute(&options.data).unwrap_or_else(|_| options.data.clone());
-    if socket.join(crate::program::run::SOCKET).as_os_str().len() > SOCKET_BYTES_MAX {
-        return name("--data must be a shorter path: a socket in it has 107 bytes at most");
-    }
+    check_socket_path(&options.data).or_else(name)?;
     if options.listen.port() == 0 {
         return name("--listen must have a port");
+    }
+    Ok(())
+}
+
+/// Checks that the daemon will be able to bind its socket in this data directory.
+pub(super) fn check_socket_path(data: &Path) -> Result<(), &'static str> {
+    let directory = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+    if directory.join(crate::program::run::SOCKET).as_os_str().len() > SOCKET_BYTES_MAX {
+        return Err("--data must be a shorter path: a socket in it has 107 bytes at most");
     }
     Ok(())
 }

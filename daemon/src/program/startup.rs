@@ -179,6 +179,7 @@ impl DaemonStartupBuilder {
             pending_files: Default::default(),
             codes: Default::default(),
             database_statuses: Default::default(),
+            device_states: Default::default(),
             retry_errors: Default::default(),
             probe: DeviceProbeProcessHandle::new(host.daemon_binary_path().to_owned(), &data),
             data,

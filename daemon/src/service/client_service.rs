@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
+use tiebeam_core::public_url::PublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
 use tiebeamd_front::service_trait::{
@@ -154,7 +155,7 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn openrpc_document(&self) -> Value {
-        rpc_methods::openrpc_document()
+        rpc_methods::openrpc_document::build_openrpc_document(&self.engine().applied.state())
     }
 
     fn job_name_exists(&self, name: &str) -> bool {
@@ -319,7 +320,9 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn origin_allowed(&self, origin: &str) -> bool {
+        let public = || PublicUrl::from_config(&self.engine().applied.state().config);
         self.engine().settings.load().rpc.origins.iter().any(|allowed| allowed == origin)
+            || public().is_some_and(|public| public.origin == origin)
     }
 
     fn host_allowed(&self, host: &str) -> bool {
@@ -342,5 +345,6 @@ impl DaemonApiService for ClientRpcService {
         is_member
             || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
             || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
+            || PublicUrl::from_config(&state.config).is_some_and(|public| public.host == host)
     }
 }

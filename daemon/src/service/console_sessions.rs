@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_core::general_settings::integer_setting;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service_trait::{
@@ -98,6 +99,7 @@ pub async fn open_session(
         "cluster": state.cluster.name,
         "members": Value::from_iter(members),
         "idle_s": idle_s,
+        "device_probe_s": integer_setting(&state.config, "devices", "probe_every_s"),
     });
     Ok((Zeroizing::new(token.expose().clone()), about))
 }

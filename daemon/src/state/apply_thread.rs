@@ -227,9 +227,14 @@ impl RaftEntryApplier {
 
     /// Counts a job's outcome in the metrics. Records that the history already has are skipped,
     /// because they are only being replayed at startup.
-    fn count_job_outcome(&self, record: u64, outcome: Option<Outcome>) {
+    fn count_job_outcome(&self, record: u64, job: &tiebeam_proto::record::JobRecord) {
         let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
-        if let Some(outcome) = outcome.filter(|_| is_new) {
+        if let Some(outcome) = job.outcome.filter(|_| is_new) {
+            let has_failed =
+                matches!(outcome, Outcome::Failed | Outcome::Timeout | Outcome::Indeterminate);
+            if has_failed && &*job.name == "firmware_update" && !job.is_preview() {
+                self.metrics.firmware_updates_failed.inc();
+            }
             let label = JobOutcomeMetricLabel { outcome: outcome.name() };
             self.metrics.jobs.get_or_create(&label).inc();
         }
@@ -244,7 +249,7 @@ impl RaftEntryApplier {
                 self.history.set_digest_chain_start(proof.first, proof.begin);
                 let taken = match record {
                     Some(record) => {
-                        self.count_job_outcome(archived.link.index, record.outcome);
+                        self.count_job_outcome(archived.link.index, &record);
                         self.history.archive_job(archived, &record)
                     }
                     None => self.history.archive(archived),

@@ -23,6 +23,8 @@ pub struct NodeMetrics {
     pub jobs: Family<JobOutcomeMetricLabel, Counter>,
     /// Unrecorded (volatile) reads: read jobs that left no history record.
     pub volatile_reads: Counter,
+    /// Jobs `firmware_update` that failed, timed out or ended indeterminate.
+    pub firmware_updates_failed: Counter,
     /// Counts how often a job function was run again because the configuration that it had read
     /// changed before its result was applied.
     pub replans: Counter,

@@ -113,6 +113,11 @@ impl<'a> YamlNodeReader<'a> {
                 let known =
                     known.ok_or_else(|| place.error_here("the alias stands within itself"))?;
                 self.count_values_against_limit(place, alias_expansion_cost(&known))?;
+                if depth + nesting_depth(&known) > NESTING_MAX {
+                    return Err(
+                        place.error_here(format!("nested deeper than {NESTING_MAX} levels"))
+                    );
+                }
                 return Ok(Node { place, ..known });
             }
             _ => return Err(place.error_here("a value is missing here")),
@@ -189,6 +194,16 @@ fn alias_expansion_cost(node: &Node) -> usize {
         Content::List(items) => 1 + items.iter().map(alias_expansion_cost).sum::<usize>(),
         Content::Map(members) => 1 + members.iter().map(of_member).sum::<usize>(),
     }
+}
+
+/// The levels below a node. An alias adds them to its own depth.
+fn nesting_depth(node: &Node) -> usize {
+    let below = match &node.content {
+        Content::Scalar { .. } => None,
+        Content::List(items) => items.iter().map(nesting_depth).max(),
+        Content::Map(members) => members.iter().map(|(_, node)| nesting_depth(node)).max(),
+    };
+    below.map_or(0, |depth| depth + 1)
 }
 
 /// The members that a `<<` merge key contributes from a map or a list of maps.

@@ -188,3 +188,10 @@ fn json_errors_have_positions_and_nesting_is_limited() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     assert!(read(&deep).unwrap_err().reason.contains("nested deeper"));
 }
+
+#[test]
+fn aliases_cannot_nest_deeper_than_brackets() {
+    let wrapped = |inner: &str| format!("{}{inner}{}", "[".repeat(40), "]".repeat(40));
+    let text = format!("a: &a {}\nb: {}\n", wrapped("1"), wrapped("*a"));
+    assert!(parse_error(&text).contains("nested deeper"));
+}

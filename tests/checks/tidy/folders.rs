@@ -35,6 +35,7 @@ const SHARED_BY_JOBS: [&str; 16] = [
     "error",
     "job_context",
     "job_definition",
+    "job_subject",
     "node_batches",
     "node_selector",
     "path_permits",

@@ -207,7 +207,7 @@ def test_a_start_is_bound_to_its_preview_and_can_be_repeated(cluster, follower, 
 
 def test_the_root_leads_only_browsers_to_the_console(follower):
     led = ask(follower, "GET", "/", {"Accept": "text/html,*/*;q=0.8"})
-    assert led.is_redirect and led.headers["location"] == "/console/"
+    assert led.is_redirect and led.headers["location"] == "console/"
     assert ask(follower, "GET", "/", {"Accept": "*/*"}).status_code == 405
     from_a_ticket = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}
     page = ask(follower, "GET", "/console/jobs/11.1", from_a_ticket)
@@ -245,7 +245,8 @@ def test_the_program_alone_in_an_empty_folder_serves_every_file(
     node = make_cluster(3, environment={"PATH": tmp_path}).nodes[-1]
     names = [file.relative_to(SOURCES) for file in SOURCES.rglob("*.*")]
     assert Path("main.js") in names
-    for name in names:
+    # The daemon fills in the paths of index.html.
+    for name in set(names) - {Path("index.html")}:
         served = ask(node, "GET", f"/console/files/{name}").raise_for_status().content
         is_embedded = bool(served) and served in alone
         assert is_embedded, name

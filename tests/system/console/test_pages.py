@@ -4,6 +4,7 @@ TIEBEAM_SCREENSHOTS names a folder for pictures of the pages.
 """
 
 import contextlib
+import re
 
 import pytest
 from playwright.sync_api import expect
@@ -13,9 +14,11 @@ from lab.cluster import PASSWORD, wait_for
 
 # The address of each page, and a text that comes with its last values.
 PAGES = {
-    "overview": ("", "40 %"),
+    "overview": ("", "1 of 5 down"),
     "devices": ("devices", "device_reboot"),
-    "jobs": ("jobs", "40 %"),
+    "device": ("devices/web-04", "update available"),
+    "firmware": ("firmware", "update available"),
+    "jobs": ("jobs", "web-[01-02]"),
     "job-parts": ("jobs/{update}", "40 %"),
     "job-plan": ("jobs/{plan}", "Apply the plan"),
     "job-change": ("jobs/{change}", "Undo"),
@@ -26,7 +29,7 @@ PAGES = {
     "config": ("config", "Changes"),
     "config-diff": ("config/app?from={revision}", "Two revisions"),
     "history": ("history", "app/web"),
-    "permits": ("permits", "Apply the plan"),
+    "permits": ("permits", "Revoke"),
 }
 WATCH_FOCUS = """() => {
     const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
@@ -141,15 +144,31 @@ def test_the_timeline_tells_what_still_runs_and_on_a_phone_who_did_what(page, da
     expect(row(page, "before the sale")).to_contain_text("workers: 8 → 16")
 
 
-def test_problems_come_first_and_parts_stand_below_their_whole(page, cluster):
+def test_problems_come_first_and_child_jobs_unfold_below_their_parent(page, cluster):
     visit(page, "")
     expect(page.locator("main h2").first).to_have_text("Problems")
     [dead] = [node for node in cluster.nodes if not node.running]
     expect(page.locator(".notice.bad").first).to_contain_text(str(dead.id))
     visit(page, "jobs")
+    expect(row(page, "running")).to_contain_text(["firmware_update"])
+    expect(row(page, "running")).to_contain_text("web-[01-02]")
+    for opened in range(3):
+        expect(page.locator("[aria-expanded=true]")).to_have_count(opened)
+        row(page, "running").locator("[aria-expanded=false]").first.click()
     names = ["firmware_update", *2 * ["firmware_full_update", "firmware_flash"]]
     expect(row(page, "running")).to_contain_text(names)
     assert [one.locator(".step").count() for one in row(page, "running").all()] == [0, 1, 2, 1, 2]
     expect(row(page, "firmware_flash")).to_contain_text(["40 %", "40 %"])
     expect(row(page, "firmware_flash").get_by_role("progressbar")).to_have_count(2)
-    expect(row(page, "cluster_info")).to_have_count(0)
+    expect(page.locator("tbody")).not_to_contain_text(re.compile("cluster_info|preview|_claim"))
+
+
+def test_holds_of_jobs_stay_out_of_the_overview_and_the_history(page, cluster):
+    assert "device_claim" in str(cluster.output("config_log"))
+    for path in ("", "history"):
+        visit(page, path)
+        expect(page.locator("main")).to_contain_text("before the sale")
+        expect(page.locator(".card").last).not_to_contain_text(re.compile("held|device_claim"))
+    expect(row(page, "command_run").locator(".badge").first).to_have_text("failed")
+    expect(row(page, "before the sale")).to_contain_text("alice ran config_set on app/web")
+    expect(page.locator("tbody")).not_to_contain_text('{"')

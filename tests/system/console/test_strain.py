@@ -72,7 +72,8 @@ def test_hostile_output_is_text_and_is_saved_as_it_was(profile, cluster, followe
     markup = "<script>window.taken = 1</script><img src=x onerror='window.taken = 1'>"
     shown = {
         markup.encode(): markup,
-        b"\x1b[31mred\x1b]0;title\x07": "␛[31mred␛]0;title␇",
+        b"\x1b[31mred\x1b]0;title\x07": "red",
+        b"\x1b[0m10 %\r\x1b[K100 %\r": "100 %",
         "photo\u202egpj.exe".encode(): "photo<U+202E>gpj.exe",
         # Pieces end in the middle of these characters.
         "€".encode() * 350_000: "€" * 350_000,
@@ -81,7 +82,8 @@ def test_hostile_output_is_text_and_is_saved_as_it_was(profile, cluster, followe
     content = b"\n".join(shown)
     page = profile.open(follower, printed(cluster, tmp_path, content))
     assert lines_until(page, "end") == list(shown.values())
-    assert not page.evaluate("window.taken") and not page.locator(".output pre *").count()
+    assert not page.evaluate("window.taken") and not page.locator(".output pre :not(span)").count()
+    expect(page.locator(".output .red").first).to_have_text("red")
     with page.expect_download() as download:
         button(page, "Save").click()
     assert download.value.path().read_bytes() == content

@@ -44,6 +44,11 @@ $("th a").click();
 const sorted = await drawn(() => $("td").textContent === "d1000");
 return { "the probe": arrived() - began, "1,000 rows": shown - arrived(), sorting: sorted - shown };
 """
+OVERVIEW = """
+navigate("/console/");
+const hasAll = () => ["Devices", "Feeds"].every((title) => $(".tiles")?.textContent.includes(title));
+return { "the overview": (await drawn(hasAll)) - began };
+"""
 CHANGE = """
 const row = $("tbody").rows[0];
 const before = row.textContent;
@@ -95,3 +100,16 @@ def test_1000_devices_with_ten_columns(profile, cluster, site, measure):
         measure(page, CHANGE)
         assert len(set(page.evaluate(texts)) - set(before)) == 100
         cluster.output("device_set", devices="d[0901-1000]", address=site.farm.host)
+
+
+def test_the_overview_of_1000_devices(profile, cluster, site, measure):
+    plain = {"address": site.farm.host, "checks": ["port:1"]}
+    cluster.output("device_define", {"what": "profile", "name": "default", "as": plain})
+    cluster.output("device_set", devices="d[0001-1000]")
+    cluster.output("general_settings", changes={"devices": {"probe_every_s": 60}})
+    cluster.output("device_status", checks="state")
+    page = profile.open(cluster.master())
+    for _ in range(ROUNDS):
+        load_anew(page)
+        measure(page, OVERVIEW)
+        assert "1000" in page.locator(".tile", has_text="Devices").inner_text()

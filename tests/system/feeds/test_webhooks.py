@@ -45,6 +45,9 @@ def test_a_message_tells_who_did_what_and_why(cluster, feed, receiver, change):
         "error": None,
         "revision": result.revision,
         "whole": None,
+        "devices": [],
+        "paths": ["app/y"],
+        "database": None,
         "url": f"{cluster.nodes[0].url}/console/jobs/{result.job_id}",
     }
     post = receiver.posts[-1]

@@ -56,10 +56,10 @@ class Profile:
         assert not others, others
 
 
-def log_in(page, user="admin"):
+def log_in(page, user="admin", password=PASSWORD):
     dialog = page.locator("dialog")
     dialog.get_by_label("User").fill(user)
-    dialog.get_by_label("Password").fill(PASSWORD)
+    dialog.get_by_label("Password").fill(password)
     page.keyboard.press("Enter")
     expect(dialog).to_be_hidden()
 

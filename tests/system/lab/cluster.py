@@ -191,7 +191,8 @@ class Node:
         return self.log_file.read_text(errors="replace") if self.log_file.exists() else ""
 
     def log_tail(self):
-        return "\n".join(self.log().splitlines()[-20:])
+        lines = [line for line in self.log().splitlines() if " INFO raft" not in line]
+        return "\n".join(lines[-12:])
 
 
 def _family(pid):

@@ -16,6 +16,7 @@ import termios
 from dataclasses import dataclass
 
 from .cluster import PATIENCE, PORT, own_address, program, wait_for
+from .databases import shared_folder
 
 COLUMNS = 132
 BLOCK = re.compile(r"<!-- demo(?:: status (\d+))? -->\n```console\n(.*?)```", re.S)
@@ -69,7 +70,14 @@ class Demo:
 
 
 @contextlib.contextmanager
-def open_demo(folder, *arguments, executable=None, listen=None, environment=None):
+def open_demo(folder, *arguments, executable=None, listen=None, variables=None):
+    """Keeps the demo's data in memory, because a full disk would be a problem of its database."""
+    with shared_folder(in_memory=True) as temporary:
+        environment = os.environ | {"TMPDIR": str(temporary)} | (variables or {})
+        yield from _run_demo(folder, arguments, executable, listen, environment)
+
+
+def _run_demo(folder, arguments, executable, listen, environment):
     argv = [executable or program("tiebeamd"), "dev", "--demo", *arguments]
     argv += ["--listen", listen or f"{own_address().rpartition('.')[0]}.{_last_number()}:{PORT}"]
     log = folder / "dev.log"

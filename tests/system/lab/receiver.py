@@ -37,15 +37,18 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.answering.wait()
         self.send_response(post.status)
         self.send_header("Location", "/elsewhere")
-        self.send_header("Content-Length", "0")
+        for name, value in self.server.headers.items():
+            self.send_header(name, value)
+        self.send_header("Content-Length", str(len(self.server.body)))
         self.end_headers()
+        self.wfile.write(self.server.body)
 
     def log_message(self, *_):
         pass
 
 
 class Receiver(ThreadingHTTPServer):
-    """Keeps all `posts`, and answers with `status` while `answering` is set.
+    """Keeps all `posts`, and answers with `status`, `headers` and `body` while `answering` is set.
 
     With a folder for its certificates it speaks HTTPS.
     """
@@ -55,6 +58,7 @@ class Receiver(ThreadingHTTPServer):
         super().__init__((host, 0), _Handler)
         self.host, self.posts, self.status = host, [], 200
         self.url = f"{'https' if folder else 'http'}://{host}:{self.server_address[1]}{PATH}"
+        self.headers, self.body = {}, b""
         self.answering = threading.Event()
         self.answering.set()
         if folder:

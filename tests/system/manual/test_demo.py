@@ -1,7 +1,6 @@
 """The demo, and the pages of the manual that show its output."""
 
 import json
-import os
 import re
 import shutil
 import socket
@@ -94,8 +93,7 @@ def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tm
 
 
 def test_without_python_the_demo_says_so_and_starts_without_machines(tmp_path):
-    environment = os.environ | {"PATH": str(tmp_path)}
-    with open_demo(tmp_path, "--nodes", "1", environment=environment) as demo:
+    with open_demo(tmp_path, "--nodes", "1", variables={"PATH": str(tmp_path)}) as demo:
         assert "no simulated machines, because python3" in demo.banner
         assert devices(demo) == {}
         assert demo.run("tiebeam config get app/web/port") == (0, "8080\n")

@@ -66,6 +66,11 @@ SERIES = {
     "database_backup_end_seconds": (0, -9 * 86400),
     "database_disk_bytes": (100 * GIB, None),
     "database_free_bytes": (50 * GIB, 9 * GIB),
+    "device_down": (None, 1),
+    "firmware_failed": (None, 1),
+    "firmware_updates_failed_total": (1, GROWS),
+    "feed_failing": (0, 1),
+    "feed_stuck": (0, 1),
 }
 MASTER_ONLY = ("wanted", "writable", "failover_ready", "archive_failing", "backup_end_seconds")
 

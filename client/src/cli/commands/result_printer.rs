@@ -10,6 +10,7 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::output_settings::{
     OutputSettings, TextColour, colour_for_status, render_warning_line,
 };
+use crate::cli::output::program_output;
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -80,7 +81,8 @@ pub fn print_job_result(
             &session.screen,
         )
     });
-    let shown = listed.unwrap_or_else(|| render_job_output(result, &session.screen));
+    let shown = listed.or_else(|| render_program_outputs(result, session));
+    let shown = shown.unwrap_or_else(|| render_job_output(result, &session.screen));
     session.print_result(&shown)?;
     let screen = OutputSettings::for_stderr(false);
     print_stderr(&render_warnings_and_error(result, &screen));
@@ -121,6 +123,19 @@ fn is_truncated(output: &Value) -> bool {
         }
         _ => false,
     }
+}
+
+/// On a terminal, and without a chosen format, renders the outputs of programs as text.
+fn render_program_outputs(result: &ResultObject, session: &mut CliSession) -> Option<String> {
+    if !session.screen.terminal || session.screen.json || session.options.output.is_some() {
+        return None;
+    }
+    let results = program_output::program_results(result.result_output.as_ref()?)?;
+    // Without the list, nodes are shown by their ids.
+    let call = serde_json::json!(["node_list", {"volatile": true}]);
+    let nodes = session.client().ok().and_then(|client| client.call("job_exec", call, true).ok());
+    let nodes = &nodes.unwrap_or_default()["result_output"];
+    Some(program_output::render_program_results(results, nodes, &session.screen))
 }
 
 fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {

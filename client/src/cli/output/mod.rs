@@ -11,6 +11,7 @@ pub mod job_status;
 pub mod list_formats;
 pub mod local_time;
 pub mod output_settings;
+pub mod program_output;
 pub mod progress_bar;
 pub mod prompt;
 pub mod sizes_and_transfer_bar;

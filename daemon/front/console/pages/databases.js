@@ -6,7 +6,7 @@ import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "../view/json.js";
 import { time, toTimestamp, withZone } from "../view/time.js";
 import { ACTIONS, badge, card, definitionList, jobButton, notice, table } from "../view/widgets.js";
-import { TIMELINE_COLUMNS } from "./timeline.js";
+import { TIMELINE_COLUMNS, notableRows } from "./timeline.js";
 
 const RELOAD_MS = 2000;
 /** Events reload less often than the state, because the master reads the history for them. */
@@ -238,8 +238,13 @@ export function database({ rest: name }) {
         // The page does not wait for the list, because a store may hang.
         if (info.last_backup) loadBackups(name).then((content) => (backups = content));
         const since = toTimestamp("1d");
-        const { rows } = await read("what_happened", { about, since, limit: EVENTS_MAX });
-        events = { rows: rows.reverse(), until: Date.now() + EVENTS_RELOAD_MS, state };
+        const { rows } = await read("what_happened", {
+          about,
+          since,
+          limit: EVENTS_MAX,
+          details: true,
+        });
+        events = { rows: notableRows(rows, about), until: Date.now() + EVENTS_RELOAD_MS, state };
       }
       return RELOAD_MS;
     },

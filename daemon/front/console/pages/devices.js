@@ -6,7 +6,7 @@ import { html } from "../lib/lit-html.js";
 import { toFormInputs } from "../view/field.js";
 import { escapeInvisible } from "../view/json.js";
 import { renderValue } from "../view/value.js";
-import { jobButton, card, filterForm, table, badge } from "../view/widgets.js";
+import { jobButton, card, deviceLink, filterForm, table, badge } from "../view/widgets.js";
 
 /** The interval is long because a probe logs in to every machine. */
 const PROBE_INTERVAL_MS = 30_000;
@@ -73,10 +73,7 @@ export function devices(route) {
   let renderedRows = [];
   /** @param {string} key @param {any} row */
   const cell = (key, row) => {
-    if (key === "device")
-      return html`<a class="whole" href=${pageUrl("history", { device: row.device })}
-        >${row.device}</a
-      >`;
+    if (key === "device") return deviceLink(row.device);
     return key === "reason" ? reason(row, denials) : renderValue(row[key]);
   };
   const rows = () => {

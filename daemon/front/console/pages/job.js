@@ -1,6 +1,6 @@
 // The page of one job: its outcome, changes, command output and audit details.
 
-import { call, denialReason } from "../api.js";
+import { Refusal, call, denialReason, read } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { toFormInputs } from "../view/field.js";
 import {
@@ -8,19 +8,19 @@ import {
   cancelButton,
   jobTable,
   liveChildren,
+  mayHaveChildren,
   progress,
   stateBadge,
+  target,
 } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { Output } from "../view/output.js";
+import { retryParams } from "../view/retry.js";
 import { formatDuration, time, withZone } from "../view/time.js";
 import { diff, renderValue } from "../view/value.js";
 import { jobButton, card, definitionList, jobLink, notice, badge } from "../view/widgets.js";
 
 const STAGES = ["submitted", "scheduled", "executed", "finished", "committed"];
-/** Searching the history for child jobs is expensive, so it is done only for these jobs. */
-const HAS_CHILDREN =
-  /^(device_(power|reboot|run)|firmware_(update|full_update|flash)|node_remove)$/;
 
 /** @param {any} info */
 function evidence(info) {
@@ -103,32 +103,56 @@ function outcome(info, result) {
   ];
 }
 
+/** @param {string} one @param {string} other */
+const pathsOverlap = (one, other) =>
+  `${one}/`.startsWith(`${other}/`) || `${other}/`.startsWith(`${one}/`);
+
+/** An undo is possible only while all of the job's changes are in place. @param {any} info */
+async function undoButton(info) {
+  const revision = info.result.result_revision;
+  const denial = await denialReason("config_undo");
+  /** @type {any[]} */
+  const later = (await denialReason("config_diff"))
+    ? []
+    : await read("config_diff", { from: revision }).catch((error) =>
+        error instanceof Refusal ? [] : Promise.reject(error),
+      );
+  /** @param {any} own */
+  const isReplaced = (own) => later.some((change) => pathsOverlap(change.path, own.path));
+  return info.change?.some(isReplaced)
+    ? html`<small>Undone or changed again since.</small>`
+    : jobButton("Undo", "config_undo", { revision }, denial);
+}
+
 /** @param {any} info */
 async function buttons(info) {
   const [isListed, details] = await call("job_desc", [info.name]);
+  if (!isListed) return null;
+  const { 8: group, 9: schema } = details;
   const { result_revision: revision, result_output: output } = info.result;
-  const plan = { plan: info.job };
-  return [
-    output?.next && output.counts?.ready
-      ? jobButton("Apply the plan", info.name, plan, await denialReason(info.name, plan))
-      : null,
-    isListed
-      ? jobButton(
-          "Run again",
-          info.name,
-          toFormInputs(info.parameters, details[9].properties),
-          await denialReason(info.name, info.parameters),
-        )
-      : null,
-    revision && ["configuration", "users"].includes(details[8])
-      ? jobButton("Undo", "config_undo", { revision }, await denialReason("config_undo"))
-      : null,
-  ];
+  /** @param {string} label @param {Record<string, unknown>} params */
+  const runButton = async (label, params) =>
+    jobButton(
+      label,
+      info.name,
+      toFormInputs(params, schema.properties),
+      await denialReason(info.name, params),
+    );
+  const retry = await retryParams(info, schema.properties);
+  return Promise.all([
+    output?.next && output.counts?.ready ? runButton("Apply the plan", { plan: info.job }) : null,
+    retry && runButton("Retry failed", retry),
+    runButton("Run again", info.parameters),
+    revision && ["configuration", "users"].includes(group) ? undoButton(info) : null,
+  ]);
 }
 
 /** @param {any} info */
 const heading = (info) =>
-  html`<h1>Job ${info.job}: ${info.name} ${stateBadge(info)}</h1>
+  html`<h1>
+      Job ${info.job}: ${info.name} ${info.target ? ["on ", target(info)] : null}
+      ${stateBadge(info)}
+    </h1>
     <p class="row dim">
       <span>
         ${info.mode === "dry_run" ? "Previewed" : "Started"} by
@@ -140,7 +164,7 @@ const heading = (info) =>
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function job({ rest: id, draw, refresh }) {
-  const children = new HistoryPager({ whole: id }, refresh);
+  const children = new HistoryPager({ whole: id, bookkeeping: false }, refresh);
   /** @type {Record<string, Output>} */
   const outputs = {};
   let content = html`<h1>Job ${id}</h1>`;
@@ -151,7 +175,7 @@ export function job({ rest: id, draw, refresh }) {
       const info = await call("job_info", [id]);
       // Only `job_result` includes the secrets that a job generated for its caller.
       const result = info.ended ? await call("job_result", [id]) : info.result;
-      if (HAS_CHILDREN.test(info.name)) await children.load();
+      if (mayHaveChildren(info)) await children.load();
       const live = liveChildren(info).map((child) => ({
         ...children.records.find((other) => other.job === child.job),
         user: info.user,

@@ -1,16 +1,28 @@
-// The job list: running jobs first, then finished ones. Read-only jobs are hidden by default.
+// The job list: running jobs first, then finished ones. Reads and previews are hidden unless the
+// filter names a job. Child jobs are folded unless it names a job or a device.
 
+import { call } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { HistoryPager, jobTable, withProgress } from "../view/job-list.js";
+import { choices } from "../view/field.js";
+import {
+  HistoryPager,
+  OpenedJobs,
+  TOP_LEVEL_JOBS,
+  jobTable,
+  withProgress,
+} from "../view/job-list.js";
 import { card, filterForm } from "../view/widgets.js";
+
+const OUTCOMES = ["ok", "failed", "indeterminate", "timeout", "declined", "conflict", "cancelled"];
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function jobs({ query, refresh }) {
   const { name, user, outcome, device } = query;
-  const pages = new HistoryPager(
-    { name, user, outcome, device, kind: name ? undefined : ["modify", "act"] },
-    refresh,
-  );
+  const hidden = name ? {} : { ...TOP_LEVEL_JOBS, parts: Boolean(device), bookkeeping: false };
+  const pages = new HistoryPager({ name, user, outcome, device, ...hidden }, refresh);
+  const opened = new OpenedJobs(refresh);
+  /** The job names, users and devices to pick from. @type {string[][] | undefined} */
+  let lists;
   /** @type {unknown} */
   let content;
   return {
@@ -18,18 +30,17 @@ export function jobs({ query, refresh }) {
     view: () =>
       html`<h1>Jobs</h1>
         ${filterForm("jobs", query, {
-          name: "any",
-          user: "any",
-          outcome: "any",
-          device: "any",
+          name: { options: lists?.[0] ?? [] },
+          user: { suggestions: lists?.[1] ?? [] },
+          outcome: { options: OUTCOMES },
+          device: { suggestions: lists?.[2] ?? [] },
         })}${content}`,
     async load() {
+      lists ??= await Promise.all([call("job_list"), choices("username"), choices("device")]);
       await pages.load();
-      content = card("", [
-        jobTable(await withProgress(pages.records), "No matching jobs."),
-        pages.older(),
-      ]);
-      return pages.records.some((job) => !job.outcome) ? 1500 : 20_000;
+      const records = await withProgress(await opened.withChildren(pages.records));
+      content = card("", [jobTable(records, "No matching jobs.", opened), pages.older()]);
+      return records.some((job) => !job.outcome) ? 1500 : 20_000;
     },
   };
 }

@@ -174,7 +174,9 @@ class Form {
     const choices = allOf;
     const alternatives = choices.flatMap(({ anyOf }) => anyOf.flatMap((one) => one.required));
     const open = [...required, ...alternatives, ...Object.keys(query), ...withheld, "password"];
-    const rest = all.filter((name, index) => index >= OPEN_FIELDS && !open.includes(name));
+    const rest = all.filter(
+      (name, index) => index >= OPEN_FIELDS && !open.includes(name) && !properties[name].enum,
+    );
     const hint = `Not filled in, because secrets are not recorded: ${withheld.join(", ")}.`;
     return html`${withheld.length ? notice("doubtful", hint) : null}
       ${this.inputWarnings.map((warning) => notice("doubtful", warning))}

@@ -3,6 +3,7 @@
 import { pageUrl } from "../address.js";
 import { read } from "../api.js";
 import { html } from "../lib/lit-html.js";
+import { stateBadge, target } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { toTimestamp, time, withZone } from "../view/time.js";
 import { card, filterForm, jobLink, table, badge } from "../view/widgets.js";
@@ -13,19 +14,52 @@ const localizeTimes = (text) =>
     .split(/(\d{4}-\d\d-\d\dT[\d:.]+Z)/)
     .map((segment, index) => (index % 2 && Date.parse(segment) ? time(segment) : segment));
 
+/** @type {Record<string, string>} */
+const ACCESS_PHRASES = {
+  login: "logged in",
+  login_failed: "failed to log in",
+  denied: "was denied",
+  auditor_read: "read as an auditor",
+  secret_read: "read a secret",
+};
+
+/** Says who did what. The row's text continues the sentence. @param {any} row */
+function sentence(row) {
+  if (row.kind === "event") return html`${row.who}: <strong>${row.what}</strong>`;
+  if (row.kind === "access")
+    return html`${row.who} <strong>${ACCESS_PHRASES[row.what] ?? row.what}</strong>`;
+  return html`${row.who} ran
+    <strong>${row.what}</strong> ${row.target ? ["on ", target(row)] : null}`;
+}
+
+/** @param {any} row */
+function outcomeBadge(row) {
+  if (row.outcome) return stateBadge(row);
+  if (["login_failed", "denied"].includes(row.what)) return badge("denied", "bad");
+  return row.what === "problem" ? badge("problem") : null;
+}
+
 /** @type {import("../view/widgets.js").Column[]} */
 export const TIMELINE_COLUMNS = [
   { head: withZone("Time"), cell: (row) => time(row.time) },
-  { head: "Who", cell: (row) => row.who, wide: true },
+  { head: "Outcome", cell: outcomeBadge, wide: true },
   {
     head: "What",
     cell: (row) =>
-      html`<span class="narrow">${row.who}</span> <strong>${badge(row.what)}</strong>
-        <span class="told">${localizeTimes(row.text ?? "")}</span>
-        <small>${escapeInvisible(row.reason ?? "")}</small>`,
+      html`<span class="narrow">${outcomeBadge(row)}</span> ${sentence(row)}
+        ${row.count ? html`<small>${row.count} times</small>` : null}
+        <small>${row.whole ? null : escapeInvisible(row.reason ?? "")}</small>
+        <div class="told dim">${localizeTimes(row.summary ?? row.text ?? "")}</div>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },
 ];
+
+/**
+ * Leaves out bookkeeping, and in the whole cluster's history also the child jobs.
+ * @param {any[]} rows @param {string} [about]
+ */
+export const notableRows = (rows, about) =>
+  rows.filter((row) => !row.bookkeeping && (about || !row.whole)).reverse();
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function timeline({ query }) {
@@ -48,13 +82,18 @@ export function timeline({ query }) {
         about: query.about,
         since: toTimestamp(query.since),
         until: toTimestamp(query.until),
+        details: true,
       });
       const older = pageUrl("history", { about: query.about, since: from, until: rows[0]?.time });
       content = html`<div class="notice busy">
           ${answers.map((/** @type {string} */ text) => html`<p>${localizeTimes(text)}</p>`)}
         </div>
         ${card("", [
-          table(TIMELINE_COLUMNS, [...rows].reverse(), "Nothing happened in this period."),
+          table(
+            TIMELINE_COLUMNS,
+            notableRows(rows, query.about),
+            "Nothing happened in this period.",
+          ),
           left_out ? html`<p><a href=${older}>${left_out} older rows</a></p>` : null,
         ])}`;
       return 10_000;

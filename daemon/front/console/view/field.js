@@ -84,12 +84,20 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
     !SECTIONS[name] &&
     (schema.contentMediaType || [undefined, "array", "object"].includes(schema.type));
   let control;
-  if (schema.type === "boolean") {
-    control = html`<select id=${id} name=${name} aria-describedby=${help}>
-      ${["", "true", "false"].map(
+  /** @type {string[] | undefined} */
+  const options = schema.type === "boolean" ? ["true", "false"] : schema.enum;
+  if (options) {
+    control = html`<select
+      id=${id}
+      name=${name}
+      aria-describedby=${help}
+      aria-invalid=${isWrong}
+      ?required=${isRequired}
+    >
+      ${[...new Set(["", ...options, text])].map(
         (option) =>
           html`<option value=${option} ?selected=${option === text}>
-            ${option || "default"}
+            ${option || (isRequired ? "choose one" : "default")}
           </option>`,
       )}
     </select>`;
@@ -109,6 +117,7 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
         name=${name}
         type=${schema.writeOnly ? "password" : "text"}
         autocomplete=${schema.writeOnly ? "new-password" : "off"}
+        inputmode=${schema.minimum >= 0 ? "numeric" : nothing}
         spellcheck="false"
         aria-describedby=${help}
         aria-invalid=${isWrong}

@@ -1,6 +1,6 @@
 // The layout shared by all pages: header, navigation and error banner.
 
-import { pageUrl } from "../address.js";
+import { ROOT, pageUrl } from "../address.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { logOut, session } from "../session.js";
 import { formatDuration } from "./time.js";
@@ -10,6 +10,7 @@ const SECTIONS = {
   "": "Overview",
   databases: "Databases",
   devices: "Devices",
+  firmware: "Firmware",
   jobs: "Jobs",
   schedules: "Schedules",
   config: "Configuration",
@@ -24,7 +25,7 @@ function disconnectedBanner(error, loadedAt) {
   const otherNodes = Object.entries(session()?.members ?? {}).filter(
     ([, host]) => host !== location.host,
   );
-  const currentPath = location.pathname + location.search;
+  const currentPath = `/console/${location.pathname.slice(ROOT.length)}${location.search}`;
   return html`<div class="notice doubtful">
     <strong role="alert">${error.message}</strong>
     ${loadedAt ? `The values are ${formatDuration(Date.now() - loadedAt)} old.` : null}
@@ -43,7 +44,7 @@ export const frame = ({ section, content, error, isDisconnected, loadedAt }) => 
       Skip to the content
     </button>
     <span class="brand">
-      <img src="/console/files/icon.svg" alt="" width="24" height="24" />
+      <img src="${ROOT}files/icon.svg" alt="" width="24" height="24" />
       Tiebeam <span class="dim">${session()?.cluster}</span>
     </span>
     <nav aria-label="Pages">

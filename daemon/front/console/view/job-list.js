@@ -1,20 +1,43 @@
-// Job tables, with child jobs nested below their parent.
+// Job tables. Child jobs are folded below their parent, and loaded when the user opens it.
 
 import { call } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { session } from "../session.js";
 import { escapeInvisible } from "./json.js";
-import { time, withZone } from "./time.js";
-import { ACTIONS, disabledButton, jobLink, table, badge } from "./widgets.js";
+import { formatDuration, time, withZone } from "./time.js";
+import { ACTIONS, disabledButton, hostList, jobLink, table, badge } from "./widgets.js";
 
 /** Maximum number of parent jobs whose progress is fetched. Each costs one call. */
 const PROGRESS_JOBS_MAX = 10;
 /** Maximum number of child jobs listed per parent. The parent's page shows them all. */
-const CHILDREN_MAX = 12;
+const CHILDREN_MAX = 50;
+const PAGE_SIZE = 100;
+
+/** The filter for jobs that somebody started to change something. */
+export const TOP_LEVEL_JOBS = { kind: ["modify", "act"], parts: false, dry_runs: false };
+
+/**
+ * Whether a job can have child jobs that are worth showing. Searching the history for them is
+ * expensive, so it is done only for these jobs.
+ * @param {any} job
+ */
+export const mayHaveChildren = (job) =>
+  /^(device_(power|reboot|run)|firmware_(update|full_update|flash)|node_remove)$/.test(job.name);
+
+/** Whether a job's row can be opened. An action on one device has no child job. @param {any} job */
+const isFoldable = (job) =>
+  mayHaveChildren(job) &&
+  job.name !== "firmware_flash" &&
+  !job.planned &&
+  (!job.name.startsWith("device_") ||
+    !/^[\w.-]+$/.test(job.devices ?? "") ||
+    job.devices === "all");
 
 /** @param {any} job */
 export const stateBadge = (job) =>
-  badge(job.outcome ?? (job.stage === "submitted" ? "waiting" : "running"));
+  badge(
+    job.planned ? "planned" : (job.outcome ?? (job.stage === "submitted" ? "waiting" : "running")),
+  );
 
 /** @param {any} [report] */
 export const progress = (report) =>
@@ -74,16 +97,25 @@ function nested(records) {
   return descendants("", 0);
 }
 
+/** The devices, paths or other things that a job is about. @param {any} job */
+export const target = (job) =>
+  job.devices ? hostList(job.devices) : escapeInvisible(job.target ?? "");
+
+/** @param {any} job */
+const duration = ({ submitted, ended, stage }) =>
+  submitted && (ended || stage !== "submitted")
+    ? formatDuration((ended ? Date.parse(ended) : Date.now()) - Date.parse(submitted))
+    : null;
+
 /** @param {any} job */
 const name = (job) =>
-  html`${job.name}
-    <small
-      >${job.key === job.name ? null : job.key} ${job.mode === "dry_run" ? "preview" : null}</small
-    >
+  html`${job.name} <small>${job.mode === "dry_run" ? "preview" : null}</small>
+    <span class="narrow">${target(job)}</span>
     ${job.more > 0 ? html`<small>(${job.more} more child jobs)</small>` : null}
     <div class="dim">
-      ${progress(job.progress) ?? (job.depth ? null : escapeInvisible(job.reason ?? ""))}
-    </div>`;
+      ${progress(job.progress) ?? (job.depth || job.whole ? null : escapeInvisible(job.reason ?? ""))}
+    </div>
+    ${job.error ? html`<div class="error">${escapeInvisible(job.error)}</div>` : null}`;
 
 /** @param {any} job */
 const indentation = ({ depth }) =>
@@ -92,25 +124,78 @@ const indentation = ({ depth }) =>
     (_, index) => html`<span class="step">${index === depth - 1 ? "↳" : null}</span>`,
   );
 
-/** @param {any[]} records @param {string} empty */
-export const jobTable = (records, empty) =>
+/** The child jobs of the rows that the user has opened. */
+export class OpenedJobs {
+  /** @type {Map<string, any[]>} */
+  #children = new Map();
+
+  /** @param {() => void} refresh */
+  constructor(refresh) {
+    this.refresh = refresh;
+  }
+
+  /** Returns the records together with the child jobs of the opened ones. @param {any[]} records */
+  async withChildren(records) {
+    for (const whole of this.#children.keys()) {
+      const pager = new HistoryPager({ whole, bookkeeping: false }, this.refresh);
+      await pager.load();
+      if (this.#children.has(whole)) this.#children.set(whole, pager.records);
+    }
+    const all = [...records];
+    const ids = new Set(records.map((job) => job.job));
+    // The loop also visits the children that it appends.
+    for (const job of all)
+      all.push(...(this.#children.get(job.job) ?? []).filter((child) => !ids.has(child.job)));
+    return all;
+  }
+
+  /** @param {any} job */
+  toggleButton(job) {
+    if (!isFoldable(job)) return null;
+    const toggle = () => {
+      if (!this.#children.delete(job.job)) this.#children.set(job.job, []);
+      this.refresh();
+    };
+    const isOpen = this.#children.has(job.job);
+    return html`<button
+      class="fold"
+      aria-label="Child jobs of ${job.job}"
+      aria-expanded=${isOpen}
+      @click=${toggle}
+    >
+      ${isOpen ? "−" : "+"}
+    </button>`;
+  }
+}
+
+/** @param {any[]} records @param {string} empty @param {OpenedJobs} [opened] */
+export const jobTable = (records, empty, opened) =>
   table(
     [
       {
         head: "Job",
-        cell: (job) => html`<span class="whole">${indentation(job)}${jobLink(job.job)}</span>`,
+        cell: (job) =>
+          html`<span class="whole"
+            >${indentation(job)}${jobLink(job.job)}${opened?.toggleButton(job)}</span
+          >`,
       },
       { head: "Name", cell: name },
+      { head: "Target", cell: (job) => html`<span class="told">${target(job)}</span>`, wide: true },
       { head: "State", cell: stateBadge },
       { head: "User", cell: (job) => job.user, wide: true },
       { head: withZone("Submitted"), cell: (job) => time(job.submitted), wide: true },
+      {
+        head: "Duration",
+        cell: (job) => html`<span class="whole">${duration(job)}</span>`,
+        wide: true,
+      },
       { head: ACTIONS, cell: (job) => (job.depth ? null : cancelButton(job)), wide: true },
     ],
     nested(records),
     empty,
   );
 
-/** Loads the job history in pages of 100 records, starting again at the newest on each load. */
+/** Loads the job history in pages, starting again at the newest record on each load. */
 export class HistoryPager {
   /** @type {any[]} */
   records = [];
@@ -119,22 +204,26 @@ export class HistoryPager {
   pageCount = 1;
 
   /** @param {object} filter @param {() => void} refresh */
-  constructor(filter, refresh) {
+  constructor(filter, refresh, pageSize = PAGE_SIZE) {
     this.filter = filter;
     this.refresh = refresh;
+    this.pageSize = pageSize;
   }
 
   async load() {
     const records = [];
     let cursor = null;
-    // A page may be empty although older ones are not.
-    for (let pages = 0; pages < this.pageCount * (records.length ? 1 : 10); pages++) {
+    const wanted = this.pageCount * this.pageSize;
+    // A page may be short or empty although older ones are not.
+    for (let calls = 0; calls < 10 * this.pageCount && records.length < wanted; calls++) {
+      const paging = { limit: PAGE_SIZE, cursor, details: true };
       /** @type {any} */
-      const page = await call("job_history", [{ ...this.filter, limit: 100, cursor }]);
+      const page = await call("job_history", [{ ...this.filter, ...paging }]);
       records.push(...page.records);
       if (!(cursor = page.cursor)) break;
     }
-    [this.records, this.cursor] = [records, cursor];
+    this.records = records;
+    this.cursor = cursor;
   }
 
   older() {

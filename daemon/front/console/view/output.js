@@ -3,7 +3,7 @@
 
 import { pageUrl } from "../address.js";
 import { call } from "../api.js";
-import { escapeInvisible } from "./json.js";
+import { TerminalText } from "./terminal.js";
 
 const BLOCK_LINES = 1000;
 const BLOCK_CHARS = 256 << 10;
@@ -22,7 +22,7 @@ function fromBase64(text) {
 
 export class Output {
   element = Object.assign(document.createElement("div"), {
-    className: "output",
+    className: "output terminal",
     tabIndex: 0,
     role: "region",
   });
@@ -30,6 +30,7 @@ export class Output {
   #from = 0;
   #wasLive = false;
   #decoder = new TextDecoder();
+  #terminal = new TerminalText();
   #block = document.createElement("pre");
   #lines = 0;
   #chars = 0;
@@ -71,7 +72,7 @@ export class Output {
       // Prefetch the next chunk while this one is rendered.
       if (next !== null) prefetched = fetchChunk();
       this.isComplete = next === null && !running;
-      this.#append(escapeInvisible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
+      this.#append(this.#decoder.decode(bytes, { stream: !this.isComplete }));
       if (this.isComplete && this.#from < answer.output_bytes) {
         const size = this.#from.toLocaleString("en");
         const textContent = `The node kept only the first ${size} bytes (exec.output_bytes_max).`;
@@ -90,7 +91,7 @@ export class Output {
         end = text.indexOf("\n", end) + 1 || text.length;
         if (text[end - 1] === "\n") this.#lines++;
       }
-      this.#block.append(text.slice(start, end));
+      this.#terminal.append(this.#block, text.slice(start, end), this.isComplete);
       this.#chars += end - start;
       if (!this.#block.isConnected) this.element.append(this.#block);
     }

@@ -3,6 +3,7 @@
 import { pageUrl } from "../address.js";
 import { html } from "../lib/lit-html.js";
 import { isMap, escapeInvisible } from "./json.js";
+import { terminalText } from "./terminal.js";
 import { time, withZone } from "./time.js";
 import { definitionList, jobLink, table, badge } from "./widgets.js";
 
@@ -43,7 +44,7 @@ export function renderValue(value, key) {
   if (typeof value === "string") {
     if (["job", "plan"].includes(key ?? "") && /^\d+\.\d+$/.test(value)) return jobLink(value);
     if (key === "compared" && value === "newer") return "update available";
-    return value.includes("\n") ? html`<code>${escapeInvisible(value)}</code>` : badge(value);
+    return /[\n\r\x1b]/.test(value) ? terminalText(value) : badge(value);
   }
   if (Array.isArray(value) && value.length && value.every(isMap)) {
     const keys = ordered(new Set(value.flatMap(Object.keys)));

@@ -5,7 +5,7 @@ import { html, noChange, nothing } from "../lib/lit-html.js";
 import { escapeInvisible } from "./json.js";
 
 const WORDS_BY_TONE = {
-  good: "ok up online updated ready returned",
+  good: "ok up online updated ready returned planned",
   bad: "failed indeterminate hung bad silent refused down offline problem",
   doubtful: "declined cancelled timeout conflict unknown partly off drained draining suspended",
   busy: "running waiting open master joining",
@@ -31,6 +31,14 @@ export const prose = (text) =>
 
 /** @param {string} [id] */
 export const jobLink = (id) => (id ? html`<a href=${pageUrl(`jobs/${id}`)}>${id}</a>` : null);
+
+/** @param {string} name */
+export const deviceLink = (name) =>
+  html`<a class="whole" href=${pageUrl(`devices/${name}`)}>${name}</a>`;
+
+/** A host list. A single name links to its device. @param {string} hosts */
+export const hostList = (hosts) =>
+  /^[\w.-]+$/.test(hosts) && hosts !== "all" ? deviceLink(hosts) : escapeInvisible(hosts);
 
 /** @param {unknown} title @param {unknown} content */
 export const card = (title, content) =>
@@ -113,28 +121,54 @@ export const jobButton = (label, job, inputs, denial) =>
     : html`<a class="button" href=${pageUrl(`start/${job}`, inputs)}>${label}</a>`;
 
 /**
+ * A field of a filter form: an example for free text, a closed list of `options`, or `suggestions`
+ * for free text.
+ * @typedef {string | {options: string[]} | {suggestions: string[]}} FilterField
+ */
+
+/** @param {string} name @param {FilterField} field @param {string} value */
+function filterControl(name, field, value) {
+  if (typeof field === "string")
+    return html`<input id="filter-${name}" name=${name} value=${value} placeholder=${field} />`;
+  if ("suggestions" in field)
+    return html`<input
+        id="filter-${name}"
+        name=${name}
+        value=${value}
+        placeholder="any"
+        list="suggestions-${name}"
+      />
+      <datalist id="suggestions-${name}">
+        ${field.suggestions.map((option) => html`<option value=${option}></option>`)}
+      </datalist>`;
+  return html`<select id="filter-${name}" name=${name}>
+    ${[...new Set(["", ...field.options, value])].map(
+      (option) =>
+        html`<option value=${option} .selected=${option === value}>${option || "any"}</option>`,
+    )}
+  </select>`;
+}
+
+/**
  * A filter form that stores its fields in the URL's query string.
  * @param {string} path
  * @param {Record<string, string>} query
- * @param {Record<string, string>} examples by field
+ * @param {Record<string, FilterField>} fields
  */
-export function filterForm(path, query, examples, label = "Show") {
+export function filterForm(path, query, fields, label = "Show") {
   /** @param {SubmitEvent} event */
   const submit = (event) => {
     event.preventDefault();
-    navigate(
-      pageUrl(
-        path,
-        Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))),
-      ),
-    );
+    const form = /** @type {HTMLFormElement} */ (event.target);
+    navigate(pageUrl(path, Object.fromEntries(new FormData(form))));
   };
   return html`<form class="row" role="search" @submit=${submit}>
-    ${Object.entries(examples).map(
-      ([name, example]) =>
-        html`<label
-          >${name} <input name=${name} value=${query[name] ?? ""} placeholder=${example}
-        /></label>`,
+    ${Object.entries(fields).map(
+      ([name, field]) =>
+        html`<div class="filter">
+          <label for="filter-${name}">${name}</label>
+          ${filterControl(name, field, query[name] ?? "")}
+        </div>`,
     )}
     <button>${label}</button>
   </form>`;

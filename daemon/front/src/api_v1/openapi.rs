@@ -3,6 +3,10 @@
 use super::PREFIX;
 use super::routes::{ApiRouteAction, ROUTES, Route};
 use serde_json::{Map, Value, json};
+use tiebeam_proto::limits::{
+    JOB_ID_PATTERN, PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX, REASON_BYTES_MAX,
+    REQUEST_ID_CHARS_MAX,
+};
 
 const ERROR_RESPONSES: [(&str, &str); 8] = [
     ("400", "a parameter is wrong or unknown; error.data.field names it"),
@@ -47,13 +51,12 @@ fn route_operations(route: &Route) -> Value {
 fn operation_object(route: &Route, success: &str) -> Value {
     let in_path = route.path.split_once('{').map(|(_, name)| {
         let name = name.trim_end_matches('}');
-        json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})
+        json!({"name": name, "in": "path", "required": true, "schema": param_schema(name)})
     });
     let in_query = route.required_params().iter().chain(route.optional_params()).map(
         |pair @ (name, about)| {
-            let kind = if name.ends_with("_s") { "integer" } else { "string" };
             json!({
-                "name": name, "in": "query", "description": about, "schema": {"type": kind},
+                "name": name, "in": "query", "description": about, "schema": query_param_schema(route, name),
                 "required": route.required_params().contains(pair),
             })
         },
@@ -68,6 +71,33 @@ fn operation_object(route: &Route, success: &str) -> Value {
     }
     let parameters = Value::from_iter(in_path.into_iter().chain(in_query));
     json!({"summary": route.summary, "parameters": parameters, "responses": responses})
+}
+
+/// The route `/advice` takes one device in `h`, and the others take any selectors there.
+fn query_param_schema(route: &Route, name: &str) -> Value {
+    param_schema(if route.path == "/advice" && name == "h" { "tc_worker_id" } else { name })
+}
+
+fn param_schema(name: &str) -> Value {
+    // The daemon refuses control characters, and a value that has only commas and spaces.
+    let line = r"^[^\x00-\x1f\x7f-\x9f]*[^, \x00-\x1f\x7f-\x9f][^\x00-\x1f\x7f-\x9f]*$";
+    let text = |pattern: &str| json!({"type": "string", "minLength": 1, "pattern": pattern});
+    let mut schema = match name {
+        "format" => json!({"type": "string", "enum": ["json", "text", "html"]}),
+        "max_age_s" => json!({"type": "integer", "minimum": 0, "maximum": PROBE_MAX_AGE_S_MAX}),
+        "timeout_s" => json!({"type": "integer", "minimum": 1, "maximum": PROBE_TIMEOUT_S_MAX}),
+        "id" => text(JOB_ID_PATTERN),
+        "tc_worker_id" => text("^[A-Za-z0-9._-]+$"),
+        "request_id" => text("^[!-~]*[!-+.-~-][!-~]*$"),
+        _ => text(line),
+    };
+    match name {
+        "tc_worker_id" => schema["not"] = json!({"const": "all"}),
+        "request_id" => schema["maxLength"] = json!(REQUEST_ID_CHARS_MAX),
+        "reason" => schema["maxLength"] = json!(REASON_BYTES_MAX),
+        _ => {}
+    }
+    schema
 }
 
 fn response_schema(source: ApiRouteAction) -> Value {

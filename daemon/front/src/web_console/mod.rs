@@ -19,7 +19,9 @@ use hyper::body::Incoming;
 
 /// The console's RPC endpoint. A follower forwards these calls, and never redirects them.
 pub const RPC: &str = "/console/rpc";
-pub(crate) const ROOT: &str = "/console/";
+const ROOT: &str = "/console/";
+/// The redirect to the console is relative, so that it keeps the path prefix of a reverse proxy.
+pub(crate) const ROOT_FROM_TOP: &str = "console/";
 const SESSION: &str = "/console/session";
 const SAVE: &str = "/console/save/";
 
@@ -55,7 +57,7 @@ pub(crate) async fn handle_request(
 ) -> HttpResponse {
     let mut answer = match (parts.uri.path(), parts.uri.path().strip_prefix(SAVE)) {
         (SESSION, _) => login_session::handle_session(connection, &mut parts, &mut body).await,
-        ("/console", _) => http_response::redirect(ROOT),
+        ("/console", _) => http_response::redirect(ROOT_FROM_TOP),
         (_, Some(code)) => serve_download(connection, code).await,
         (path, None) => static_files::serve_file(path).await,
     };

@@ -15,11 +15,13 @@ macro_rules! embedded {
 static FILES: &[(&str, &str)] = embedded! {
     "index.html" "icon.svg" "frame.css" "parts.css" "lib/lit-html.js"
     "address.js" "api.js" "main.js" "news.js" "session.js"
-    "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/devices.js" "pages/job.js"
-    "pages/jobs.js" "pages/overview.js" "pages/permits.js" "pages/schedules.js" "pages/start.js"
+    "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/device.js"
+    "pages/devices.js" "pages/feeds.js" "pages/firmware.js" "pages/job.js" "pages/jobs.js"
+    "pages/overview.js" "pages/permits.js" "pages/schedules.js" "pages/start.js"
     "pages/templates.js" "pages/timeline.js"
-    "view/field.js" "view/frame.js" "view/job-list.js" "view/json.js" "view/output.js"
-    "view/time.js" "view/unconfirmed.js" "view/value.js" "view/widgets.js"
+    "view/device-health.js" "view/field.js" "view/firmware.js" "view/frame.js" "view/job-list.js"
+    "view/json.js" "view/output.js" "view/retry.js" "view/terminal.js" "view/time.js"
+    "view/unconfirmed.js" "view/value.js" "view/widgets.js"
 };
 
 /// Serves a static file. Paths outside `/console/files/` get `index.html`, which routes by URL on
@@ -36,11 +38,22 @@ pub async fn serve_file(path: &str) -> HttpResponse {
         _ => "text/html; charset=utf-8",
     };
     let read = match std::env::var_os(FOLDER_VARIABLE) {
-        Some(folder) => tokio::fs::read(Path::new(&folder).join(name)).await,
-        None => Ok(text.as_bytes().to_vec()),
+        Some(folder) => tokio::fs::read_to_string(Path::new(&folder).join(name)).await,
+        None => Ok((*text).to_owned()),
     };
     match read {
-        Ok(bytes) => http_response::with_body(StatusCode::OK, kind, bytes),
+        Ok(mut text) => {
+            if *name == "index.html" {
+                text = text.replace("{console}", &relative_path_to_root(path));
+            }
+            http_response::with_body(StatusCode::OK, kind, text.into_bytes())
+        }
         Err(error) => http_response::text(StatusCode::NOT_FOUND, format!("{name}: {error}")),
     }
+}
+
+/// The way from a page up to `/console/`. The page loads its files by relative URLs, because a
+/// reverse proxy may have removed a prefix from the path.
+fn relative_path_to_root(page: &str) -> String {
+    "../".repeat(page.matches('/').count().saturating_sub(2))
 }

@@ -5,7 +5,6 @@
 //! join endpoint, which checks tokens.
 
 use crate::cluster::membership_checks;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,7 +16,8 @@ use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 
 const NID: Param =
-    Param::optional("nid", ParamType::Int, "the node's id, 1 to 65535 (default: the next free id)");
+    Param::optional("nid", ParamType::Int, "the node's id, 1 to 65535 (default: the next free id)")
+        .with_range(1, membership_checks::NODE_ID_MAX);
 const NAME: Param =
     Param::mandatory("name", ParamType::Line, "the node's name: letters, digits, - and .");
 const ADDRESS: Param = Param::mandatory(
@@ -26,7 +26,8 @@ const ADDRESS: Param = Param::mandatory(
     "the HOST:PORT at which clients and other nodes reach the node",
 );
 const ROLE: Param =
-    Param::optional("role", ParamType::Line, "voter or learner (default: the role in the token)");
+    Param::optional("role", ParamType::Line, "voter or learner (default: the role in the token)")
+        .with_choices(&["voter", "learner"]);
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -80,7 +81,6 @@ pub static NODE_JOIN: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "nid", 1..=membership_checks::NODE_ID_MAX)?;
     membership_checks::check_node_params(params)
 }
 

@@ -1,7 +1,7 @@
 //! `node_modify`: changes a node's address and its affinity (its priority in master elections).
 
 use crate::cluster::membership_checks;
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -31,7 +31,8 @@ pub(crate) static JOB: Job = Job {
                 "affinity",
                 ParamType::Int,
                 "the node's priority as master, 0 to 1000; with 0 it never becomes the master",
-            ),
+            )
+            .with_range(0, AFFINITY_MAX),
             Param::optional(
                 "address",
                 ParamType::Line,
@@ -52,7 +53,6 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "affinity", 0..=AFFINITY_MAX)?;
     if !["affinity", "address", "priv_net"].iter().any(|name| params.contains_key(*name)) {
         let error = invalid_param("affinity", "there is nothing to change");
         return Err(error.hint("give `affinity` or `address`"));

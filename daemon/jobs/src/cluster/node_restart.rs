@@ -6,7 +6,6 @@
 use super::membership_checks;
 use crate::database_switchover::NodeDatabaseEvacuation;
 use crate::environment_traits::DaemonProcessInfo;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
@@ -40,7 +39,8 @@ pub(crate) static JOB: Job = Job {
                 "timeout_s",
                 ParamType::Int,
                 "seconds to wait for each node to be ready again (default: 300)",
-            ),
+            )
+            .with_range(1, 3600),
             Param::optional(
                 "switchover",
                 ParamType::Bool,
@@ -49,7 +49,6 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"nodes": "all"}"#],
         locks: membership_checks::membership_lock,
-        precheck: |params| check_param_range(params, "timeout_s", 1..=3600),
         since_level: feature_level::FEEDS,
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, "nodes")

@@ -1,7 +1,6 @@
 //! `node_token`: creates a token with which one node may join.
 
 use crate::cluster::membership_checks;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -40,17 +39,20 @@ pub(crate) static JOB: Job = Job {
                 "role",
                 ParamType::Line,
                 "voter or learner (default: voter until there are 3 voters, then learner)",
-            ),
+            )
+            .with_choices(&["voter", "learner"]),
             Param::optional(
                 "ttl_s",
                 ParamType::Int,
                 "seconds for which the token is valid, at most 604800 (default: 3600)",
-            ),
+            )
+            .with_range(1, TTL_S_MAX.cast_signed()),
             Param::optional(
                 "nid",
                 ParamType::Int,
                 "the id that the node must have (default: any id)",
-            ),
+            )
+            .with_range(1, membership_checks::NODE_ID_MAX),
         ],
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
         precheck: check_params,
@@ -60,8 +62,6 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
-    check_param_range(params, "nid", 1..=membership_checks::NODE_ID_MAX)?;
     membership_checks::check_node_params(params)
 }
 

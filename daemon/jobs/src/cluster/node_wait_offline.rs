@@ -2,7 +2,6 @@
 
 use crate::cluster::membership_checks;
 use crate::cluster::node_wait_ready::{PARAMS, wait_for_nodes};
-use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -21,7 +20,6 @@ pub(crate) static JOB: Job = Job {
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| check_param_range(params, "timeout", 1..=3600),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_wait_offline(run)),

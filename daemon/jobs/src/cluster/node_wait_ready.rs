@@ -1,6 +1,5 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
-use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -21,7 +20,8 @@ pub(crate) const PARAMS: &[Param] = &[
         ParamType::Nodes,
         "the nodes to wait for: ids, names, `label=value`, `group:g` or `all`",
     ),
-    Param::optional("timeout", ParamType::Int, "seconds to wait, 1 to 3600 (default: 60)"),
+    Param::optional("timeout", ParamType::Int, "seconds to wait, 1 to 3600 (default: 60)")
+        .with_range(1, 3600),
 ];
 
 pub(crate) static JOB: Job = Job {
@@ -37,7 +37,6 @@ pub(crate) static JOB: Job = Job {
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| check_param_range(params, "timeout", 1..=3600),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_wait_ready(run)),

@@ -2,7 +2,6 @@
 
 use super::config_get::config_at_revision;
 use crate::app_section_writes::commitment_digest;
-use crate::error::check_param_range;
 use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -18,14 +17,11 @@ pub(crate) static JOB: Job = Job {
             `{op, path, old, value}`. `op` is add, remove or replace. A map that was added \
             or removed is a single entry. A secret is shown as its commitment (a hash).",
         params: &[
-            Param::mandatory("from", ParamType::Int, "the earlier revision"),
-            Param::optional("to", ParamType::Int, "the later revision (default: the newest)"),
+            Param::mandatory("from", ParamType::Int, "the earlier revision").with_minimum(1),
+            Param::optional("to", ParamType::Int, "the later revision (default: the newest)")
+                .with_minimum(1),
         ],
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
-        precheck: |params| {
-            check_param_range(params, "from", 1..=i64::MAX)?;
-            check_param_range(params, "to", 1..=i64::MAX)
-        },
         scope: Some(|state, caller, params| covering_permits("config_diff", state, caller, params)),
         ..JobDeclaration::READ
     },

@@ -1,6 +1,5 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
-use crate::error::check_param_range;
 use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -27,7 +26,8 @@ pub(crate) static JOB: Job = Job {
                 "revision",
                 ParamType::Int,
                 "a revision that is still kept (default: the newest)",
-            ),
+            )
+            .with_minimum(1),
             Param::optional(
                 "reveal",
                 ParamType::Bool,
@@ -49,7 +49,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             "old revisions have no secrets; leave out `revision`",
         ));
     }
-    check_param_range(params, "revision", 1..=i64::MAX)
+    Ok(())
 }
 
 async fn config_get(run: Run) -> Result<Value, JobError> {

@@ -1,6 +1,7 @@
 //! `config_log`: lists revisions with author, time and reason.
 
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
+use crate::job_subject::is_bookkeeping;
 use crate::path_permits::{covering_permits, permitted_paths};
 use crate::reader::{ConfigChangeQuery, HistoryReader, HistoryScanCoverage};
 use crate::{Job, JobError, Run};
@@ -39,13 +40,20 @@ pub(crate) static JOB: Job = Job {
                 "limit",
                 ParamType::Int,
                 "the maximum number of entries, 1 to 1000 (default: 50)",
-            ),
+            )
+            .with_range(1, 1000),
             Param::optional(
                 "values",
                 ParamType::Bool,
                 "include old and new values in each summary (default: false)",
             ),
-            Param::optional("before", ParamType::Int, "list only revisions before this one"),
+            Param::optional("before", ParamType::Int, "list only revisions before this one")
+                .with_minimum(1),
+            Param::optional(
+                "bookkeeping",
+                ParamType::Bool,
+                "also list changes that only track a job's work, such as its holds (default: true)",
+            ),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
@@ -81,8 +89,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
-    check_param_range(params, "before", 1..=i64::MAX)?;
-    check_param_range(params, "limit", 1..=1000)
+    Ok(())
 }
 
 fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
@@ -103,9 +110,11 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         ConfigLogSinceBound::Time(first) => query.since = Some(first),
     }
     let is_holder = permitted_paths(run, "config_log").is_some();
+    let lists_bookkeeping = run.bool_param("bookkeeping", true);
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();
+        let record = record.filter(|record| lists_bookkeeping || !is_bookkeeping(record));
         let visible =
             |record| if is_holder { restrict_record_to_path(record, &path) } else { Some(record) };
         if let Some(record) = record.and_then(visible) {

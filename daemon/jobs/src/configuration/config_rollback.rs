@@ -4,7 +4,7 @@
 
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
@@ -31,7 +31,8 @@ pub(crate) static JOB: Job = Job {
                 "revision",
                 ParamType::Int,
                 "the revision to restore, as listed by config_log",
-            ),
+            )
+            .with_minimum(1),
             Param::optional(
                 "path",
                 ParamType::Path,
@@ -58,7 +59,6 @@ fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "revision", 1..=i64::MAX)?;
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = ConfigPath::parse(text).unwrap_or_default();
     let names: Vec<_> = path.segments().collect();

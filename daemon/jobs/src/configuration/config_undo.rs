@@ -3,7 +3,6 @@
 use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
-use crate::error::check_param_range;
 use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -28,14 +27,14 @@ pub(crate) static JOB: Job = Job {
             "revision",
             ParamType::Int,
             "the revision to undo, as listed by config_log",
-        )],
+        )
+        .with_minimum(1)],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
             config_sections::sections_allowing_rollback()
                 .map(|(section, _)| JobPathLock::write(section))
                 .collect()
         },
-        precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
         since_level: feature_level::PER_NODE,
         scope: Some(|state, caller, params| covering_permits("config_undo", state, caller, params)),
         ..JobDeclaration::MODIFY

@@ -1,6 +1,5 @@
 //! `config_wait`: waits until nodes have written a config revision to their `config/cluster.yaml`.
 
-use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
@@ -23,20 +22,18 @@ pub(crate) static JOB: Job = Job {
                 "revision",
                 ParamType::Int,
                 "the revision to wait for, as returned in result_revision",
-            ),
+            )
+            .with_minimum(1),
             Param::optional("nodes", ParamType::Nodes, "the nodes to wait for (default: all)"),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
                 "seconds to wait, 1 to 3600 (default: 30)",
-            ),
+            )
+            .with_range(1, 3600),
         ],
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| {
-            check_param_range(params, "revision", 1..=i64::MAX)?;
-            check_param_range(params, "timeout_s", 1..=3600)
-        },
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_wait(run)),

@@ -2,7 +2,6 @@
 
 use super::database_lookup::{self, database_name};
 use crate::backup_stores::{can_hold_backups, find_remote_volume};
-use crate::error::check_param_range;
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -19,7 +18,8 @@ pub(super) const LEVEL: Param = Param::mandatory(
     "level",
     ParamType::Int,
     "0: everything; 1: the changes since the last full backup; 2 to 9: since the last backup",
-);
+)
+.with_range(0, 9);
 pub(super) const EXPIRE: Param = Param::optional(
     "expire",
     ParamType::IntOrLine,
@@ -108,7 +108,6 @@ pub(super) fn parse_expiry_s(
 }
 
 pub(super) fn check_level_and_expiry(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, LEVEL.name, 0..=9)?;
     parse_expiry_s(params, "expire", Time(0))?;
     parse_expiry_s(params, "expire_time", Time(0)).map(drop)
 }

@@ -5,7 +5,6 @@ use super::database_lookup::database_name;
 use super::node_capacity_checks;
 use super::parameter_checks::{self, PostgresParameterCheck};
 use crate::data_volumes::{self, VolumeOperationClient};
-use crate::error::check_param_range;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -60,7 +59,6 @@ fn requested_version(params: &Params) -> Result<RequestedPostgresVersion, RpcErr
 }
 
 pub(super) fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "num_active_nodes", 1..=INSTANCES_MAX as i64)?;
     requested_version(params)?;
     parameter_checks::check_common_params(params)
 }

@@ -2,7 +2,6 @@
 //! for it.
 
 use crate::database_handle::DatabaseHandle;
-use crate::error::check_param_range;
 use crate::{JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -22,7 +21,8 @@ pub(super) const TIMEOUT: Param = Param::optional(
     "timeout",
     ParamType::Int,
     "seconds to wait for the instances; the change stays afterwards (default: 600)",
-);
+)
+.with_range(0, TIMEOUT_MAX_S);
 
 /// The defaults for a job that reads one database.
 pub(super) const READ: JobDeclaration = JobDeclaration {
@@ -41,7 +41,6 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
     kind: JobDeclaration::ACT.kind,
     execution: JobDeclaration::ACT.execution,
     deadline_s: Some(7 * 86_400),
-    precheck: |params| check_param_range(params, "timeout", 0..=TIMEOUT_MAX_S),
     targets: |state, _, params| {
         let database = find_database(state, params)?;
         let mut nodes = database.instance_nodes();

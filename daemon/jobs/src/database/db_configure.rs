@@ -33,7 +33,8 @@ pub(crate) static JOB: Job = Job {
             Param::optional("params_add", ParamType::Lines, "parameters to set, as name=value"),
             Param::optional("params_delete", ParamType::Lines, "names of parameters to remove"),
             Param::optional("mem_size", ParamType::IntOrLine, "the memory of each instance"),
-            Param::optional("port", ParamType::Int, "the port; the database must be stopped"),
+            Param::optional("port", ParamType::Int, "the port; the database must be stopped")
+                .with_range(1024, 65535),
             Param::optional("password", ParamType::Line, "admin's password; the database must run")
                 .with_secrecy(JobParamRedaction::Password),
             Param::optional("strict", ParamType::Bool, "commits wait while there is no standby"),
@@ -41,7 +42,8 @@ pub(crate) static JOB: Job = Job {
                 "volume_move_delay",
                 ParamType::Int,
                 "seconds for which a node is offline before a reserve replaces it",
-            ),
+            )
+            .with_range(0, i32::MAX as i64),
             Param {
                 about: "a user id and a group id, which are only recorded",
                 ..data_volumes::OWNER
@@ -60,7 +62,6 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"db_name": "shop", "params_add": "max_connections=200", "restart": true}"#],
         precheck: |params| {
-            (database_lookup::ACT.precheck)(params)?;
             major_upgrade::version_param(params)?;
             parameter_checks::check_common_params(params)
         },

@@ -37,7 +37,8 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Nodes,
                 "the active nodes, then the reserves; the first node is the first primary",
             ),
-            Param::mandatory("num_active_nodes", ParamType::Int, "the number of instances, 1 to 5"),
+            Param::mandatory("num_active_nodes", ParamType::Int, "the number of instances, 1 to 5")
+                .with_range(1, tiebeam_databases::database_config::INSTANCES_MAX as i64),
             Param::mandatory(
                 "mem_size",
                 ParamType::IntOrLine,
@@ -48,7 +49,8 @@ pub(crate) static JOB: Job = Job {
                 ParamType::IntOrLine,
                 "PostgreSQL's major version (default: the newest that all nodes have)",
             ),
-            Param::optional("port", ParamType::Int, "the port (default: the first free from 8563)"),
+            Param::optional("port", ParamType::Int, "the port (default: the first free from 8563)")
+                .with_range(1024, 65535),
             Param::optional("params", ParamType::Lines, "PostgreSQL's parameters, as name=value"),
             Param::optional("password", ParamType::Line, "admin's password (default: a new one)")
                 .with_secrecy(JobParamRedaction::Password),
@@ -62,7 +64,8 @@ pub(crate) static JOB: Job = Job {
                 "volume_move_delay",
                 ParamType::Int,
                 "seconds for which a node is offline before a reserve replaces it (default: 600)",
-            ),
+            )
+            .with_range(0, i32::MAX as i64),
             data_volumes::OWNER,
             ignored_legacy_param("cluster"),
             ignored_legacy_param("enable_auditing"),

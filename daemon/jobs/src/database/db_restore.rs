@@ -53,10 +53,7 @@ pub(crate) static JOB: Job = Job {
             TIMEOUT,
         ],
         examples: &[r#"{"db_name": "shop", "time": "2026-11-21T14:01:59+01:00"}"#],
-        precheck: |params| {
-            (database_lookup::ACT.precheck)(params)?;
-            restore_target(params).map(drop)
-        },
+        precheck: |params| restore_target(params).map(drop),
         since_level: feature_level::BACKUPS,
         ..data_replacement::DECLARATION
     },

@@ -4,7 +4,6 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangePlan, DatabaseNodeOperation, plan_change};
 use crate::data_volumes::VolumeOperationClient;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -73,14 +72,12 @@ pub(crate) static ENLARGE: Job = Job {
             all have caught up.",
         params: &[
             DB_NAME,
-            Param::mandatory("num_new_nodes", ParamType::Int, "the number of reserves to take"),
+            Param::mandatory("num_new_nodes", ParamType::Int, "the number of reserves to take")
+                .with_range(1, INSTANCES_MAX as i64 - 1),
             TIMEOUT,
         ],
         examples: &[r#"{"db_name": "shop", "num_new_nodes": 1}"#],
-        precheck: |params| {
-            (database_lookup::ACT.precheck)(params)?;
-            check_param_range(params, "num_new_nodes", 1..=INSTANCES_MAX as i64 - 1)
-        },
+
         ..database_lookup::CHANGE
     },
     run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::Enlarge)),

@@ -3,7 +3,6 @@
 
 use crate::JobError;
 use crate::data_volumes::{self, VolumeOperationClient};
-use crate::error::check_param_range;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
@@ -22,8 +21,6 @@ pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
     if params.get("password").is_some_and(|password| password == "") {
         return Err(RpcError::invalid("password", "it is empty; give one, or leave it out"));
     }
-    check_param_range(params, "port", 1024..=65535)?;
-    check_param_range(params, "volume_move_delay", 0..=i32::MAX.into())?;
     data_volumes::owner_param(params)?;
     parse_postgres_parameters(params, "params")?;
     parse_postgres_parameters(params, "params_add").map(drop)

@@ -11,6 +11,8 @@ use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::DatabaseHealth;
 
+const RETURN_WAIT_S: u64 = 30;
+
 /// The database's configuration with the parameter values that its primary runs with.
 pub(super) fn effective_config(health: &DatabaseHealth) -> DatabaseConfig {
     let mut config = health.database.config.clone();
@@ -128,7 +130,7 @@ impl DatabaseRollingRestart<'_> {
         let Some(error) = result.start_error else {
             // Stop if a standby did not come back. It is then unknown whether an instance can start
             // with the new parameters.
-            if !result.is_back && node != first_primary {
+            if !result.is_back && node != first_primary && !self.comes_back(&key, node).await? {
                 return Err(JobError::Failed(format!("{name} has gone away during its restart")));
             }
             return Ok(());
@@ -140,6 +142,21 @@ impl DatabaseRollingRestart<'_> {
             return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
         }
         Err(JobError::Failed(failure))
+    }
+
+    /// Waits briefly for a standby that seemed offline after its restart. The master has no status
+    /// of an instance while only the node's daemon restarts, or just after its own election.
+    async fn comes_back(&self, key: &str, node: u32) -> Result<bool, JobError> {
+        let database = self.database;
+        let clock = database.run.clock();
+        let wait = async {
+            let deadline_us = clock.cluster_time_us() + RETURN_WAIT_S * 1_000_000;
+            let is_over = |health: &DatabaseHealth| {
+                Ok(health.has_caught_up(node) || clock.cluster_time_us() >= deadline_us)
+            };
+            Ok(database.wait_until("got its standby back", is_over).await?.has_caught_up(node))
+        };
+        database.run.memoize_across_reruns(&format!("late {key}"), wait).await
     }
 
     /// Restores the previous memory size and parameters, and waits until the instance on `node` has

@@ -12,7 +12,8 @@ use tiebeam_proto::RpcError;
 
 /// The `what` parameter, which selects a profile, a program or an advice rule.
 pub(super) const WHAT_PARAM: Param =
-    Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice");
+    Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice")
+        .with_choices(&["profile", "program", "advice"]);
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {

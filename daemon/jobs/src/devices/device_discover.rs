@@ -3,7 +3,6 @@
 use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredSystem};
 use super::result_summary::DeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
@@ -63,12 +62,14 @@ pub(crate) static JOB: Job = Job {
                 "port",
                 ParamType::Int,
                 "the port for addresses that have none (default: 443)",
-            ),
+            )
+            .with_range(1, 65_535),
             Param::optional(
                 "at_once",
                 ParamType::Int,
                 "how many addresses to probe at once (default: 20)",
-            ),
+            )
+            .with_range(1, 128),
             Param::optional(
                 "via",
                 ParamType::Nodes,
@@ -76,10 +77,6 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
-        precheck: |params| {
-            check_param_range(params, "port", 1..=65_535)?;
-            check_param_range(params, "at_once", 1..=128)
-        },
         state_check: |state, _, params| check_params(state, params),
         since_level: feature_level::DEVICES,
         ..JobDeclaration::ACT

@@ -30,7 +30,17 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: \
                     detected automatically)",
-            ),
+            )
+            .with_choices(&[
+                "ansible",
+                "clustershell",
+                "csv",
+                "genders",
+                "hosts",
+                "pdsh",
+                "slurm",
+                "yaml",
+            ]),
             Param::mandatory(
                 "text",
                 ParamType::Text,

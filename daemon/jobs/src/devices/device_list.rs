@@ -20,7 +20,8 @@ pub(crate) static JOB: Job = Job {
             rows}` with flat rows.",
         params: &[
             DEVICES_OR_ALL,
-            Param::optional("by", ParamType::Line, "list by device or by group (default: device)"),
+            Param::optional("by", ParamType::Line, "list by device or by group (default: device)")
+                .with_choices(&["device", "group"]),
         ],
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],

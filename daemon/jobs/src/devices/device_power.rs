@@ -21,7 +21,8 @@ pub(crate) static JOB: Job = Job {
                 "to",
                 ParamType::Line,
                 "the power action: on, off, soft_off, reset or cycle",
-            ),
+            )
+            .with_choices(&["on", "off", "soft_off", "reset", "cycle"]),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,

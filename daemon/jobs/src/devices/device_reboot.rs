@@ -33,7 +33,8 @@ pub(crate) static JOB: Job = Job {
                 "drain_s",
                 ParamType::Int,
                 "seconds that a drain may take (default: 14 days)",
-            ),
+            )
+            .with_range(1, action_params::DURATION_MAX_S.cast_signed()),
             Param::optional(
                 "resume",
                 ParamType::Bool,

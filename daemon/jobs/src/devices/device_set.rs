@@ -90,7 +90,8 @@ pub(crate) static JOB: Job = Job {
                 "per_day",
                 ParamType::Int,
                 "restarts allowed within 24 hours, at most 8 (default: 2)",
-            ),
+            )
+            .with_range(0, tiebeam_core::device_action::PAST_ACTS_MAX as i64),
             Param::optional("ladder", ParamType::Lines, "the escalation steps for device_reboot"),
             Param::optional(
                 "outlets",

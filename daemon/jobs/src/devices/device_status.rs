@@ -4,7 +4,6 @@ use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
 use super::status_advice::{self, DeviceStatusAdviser};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -18,11 +17,10 @@ use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::RpcError;
+use tiebeam_proto::limits::{PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX};
 
 /// Default timeout in seconds for a device probe that needs neither an ssh login nor a program.
 const QUICK_TIMEOUT_S: i64 = 20;
-/// Maximum timeout in seconds for any probe, because clients wait only a minute for a response.
-const SLOW_TIMEOUT_S: i64 = 55;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -33,6 +31,7 @@ pub(crate) static JOB: Job = Job {
             `fine` rows have no problems. A state is `up`, `partly` (degraded), `off`, \
             `hung` or `unknown`. A cell holds a value, or `ok`, `bad`, `silent` (no \
             response), `refused`, `skipped` or `failed`, and the row's `why` explains it. \
+            `held` says who holds the device. \
             Dashboards should call this job with `volatile`.",
         params: &[
             DEVICES_OR_ALL,
@@ -52,20 +51,18 @@ pub(crate) static JOB: Job = Job {
                 "max_age_s",
                 ParamType::Int,
                 "reuse probe results that are at most this many seconds old (default: 5)",
-            ),
+            )
+            .with_range(0, PROBE_MAX_AGE_S_MAX),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
                 "seconds allowed for all probes together (default: 20, or 55 with ssh or \
                     programs)",
-            ),
+            )
+            .with_range(1, PROBE_TIMEOUT_S_MAX),
         ],
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
-        precheck: |params| {
-            check_param_range(params, "max_age_s", 0..=3600)?;
-            check_param_range(params, "timeout_s", 1..=SLOW_TIMEOUT_S)
-        },
         state_check: check_params,
         scope: Some(access_rights::permits_for_read_job),
         since_level: feature_level::DEVICES,
@@ -142,7 +139,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let columns = query.checks_to_run(&devices);
     let is_slow =
         |c: &DeviceCheck| c.uses_ssh() || matches!(c, DeviceCheck::State | DeviceCheck::Program(_));
-    let base = limits(if columns.iter().any(is_slow) { SLOW_TIMEOUT_S } else { QUICK_TIMEOUT_S });
+    let base =
+        limits(if columns.iter().any(is_slow) { PROBE_TIMEOUT_S_MAX } else { QUICK_TIMEOUT_S });
     let findings =
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
             .await;

@@ -3,7 +3,6 @@
 use super::action::action_params::DeviceActionKind;
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::device_permit::Permit;
@@ -45,25 +44,20 @@ pub(crate) static JOB: Job = Job {
                 "ttl_s",
                 ParamType::Int,
                 "seconds for which the permit is valid (default: until it is revoked)",
-            ),
+            )
+            .with_range(1, TTL_S_MAX),
             Param::optional(
                 "uses",
                 ParamType::Int,
                 "how many devices the holder may run actions on (default: no limit)",
-            ),
+            )
+            .with_range(1, 1_000_000),
         ],
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
             r#"{"to": "bob", "may": ["config_get", "config_set"], "paths": ["app/web"]}"#,
         ],
         locks: |_, _| vec![JobPathLock::write("permits")],
-        precheck: |params| {
-            check_param_range(params, "ttl_s", 1..=TTL_S_MAX).and(check_param_range(
-                params,
-                "uses",
-                1..=1_000_000,
-            ))
-        },
         state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
         since_level: feature_level::ACTS,
         ..JobDeclaration::MODIFY

@@ -9,6 +9,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::Outcome;
+use tiebeam_proto::record::JobRecord;
 
 pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
 
@@ -60,6 +61,8 @@ pub struct FeedFilter {
     outcomes: Vec<Outcome>,
     pub(crate) names: Vec<String>,
     users: Vec<String>,
+    /// Whether child jobs get messages of their own. They do unless this is false.
+    pub parts: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -71,7 +74,31 @@ enum FeedRecordKind {
     Event,
 }
 
+impl FeedFormat {
+    /// Whether people read the messages, rather than programs.
+    pub fn is_for_people(self) -> bool {
+        matches!(self, FeedFormat::Slack | FeedFormat::Teams | FeedFormat::Mail)
+    }
+}
+
 impl FeedFilter {
+    /// Whether a job that [`FeedFilter::matches`] is left out, because the message about another
+    /// job covers it. `ancestor_names` lists the names of the job's parent, of that job's parent,
+    /// and so on.
+    pub fn is_covered_by_parent(
+        &self,
+        record: &JobRecord,
+        ancestor_names: impl FnOnce() -> Vec<String>,
+    ) -> bool {
+        if self.parts != Some(false) {
+            return false;
+        }
+        if self.names.is_empty() {
+            return record.part_of().is_some() || crate::job_subject::is_bookkeeping(record);
+        }
+        ancestor_names().iter().any(|name| self.names.contains(name))
+    }
+
     /// Whether the feed sends this history record.
     pub fn matches(&self, record: &Value) -> bool {
         fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {

@@ -28,7 +28,8 @@ pub(crate) static JOB: Job = Job {
         description: "A new feed starts with the record of this job. An existing feed keeps its \
             cursor and any fields that you do not give. An empty `secret`, `authority` or \
             `from` removes that field. No records are lost while the receiver is \
-            unreachable.",
+            unreachable. A paused feed tries again at once. A new chat or mail feed gets \
+            `parts: false` in `what`, so that a job with child jobs sends one message.",
         params: &[
             feed_config::NAME,
             Param::optional(
@@ -41,12 +42,13 @@ pub(crate) static JOB: Job = Job {
                 "as",
                 ParamType::Line,
                 "the format: webhook, slack, teams, mail or lines (default: webhook)",
-            ),
+            )
+            .with_choices(&["webhook", "slack", "teams", "mail", "lines"]),
             Param::optional(
                 "what",
                 ParamType::Dict,
-                "which records to send, as lists in {kinds, outcomes, names, users} (default: \
-                    everything except reads)",
+                "which records to send, as lists in {kinds, outcomes, names, users} and the \
+                    boolean `parts` for child jobs (default: everything except reads)",
             )
             .with_string_only_pointers(&["/users"]),
             Param::optional(
@@ -66,6 +68,12 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the sender address for mail (default: chosen by sendmail)",
             ),
+            Param::optional(
+                "skip",
+                ParamType::Int,
+                "never send the messages up to this record, such as one that the receiver refuses",
+            )
+            .with_minimum(1),
         ],
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
         state_check: |state, _, params| validated_fields(state, params).map(drop),
@@ -173,11 +181,11 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
-    let after = old.is_none().then_some(state.chain.index);
+    let after = if old.is_none() { Some(state.chain.index) } else { skip_position(state, params)? };
     let given = json!({
         "as": form,
         "receiver": shown,
-        "what": params.get("what"),
+        "what": filter_to_store(state, params, form)?,
         "authority": text("authority"),
         "from": text("from"),
         "after": after,
@@ -185,6 +193,35 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     let mut fields = given.as_object().cloned().unwrap_or_default();
     fields.retain(|_, value| !value.is_null());
     Ok(fields)
+}
+
+/// The new value of the field `after`, if the call skips messages.
+fn skip_position(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
+    let Some(last) = params.get("skip").and_then(Value::as_u64) else { return Ok(None) };
+    if last > state.chain.index {
+        return Err(RpcError::invalid("skip", "there is no such record yet")
+            .hint("the feed's error in feed_list names the record"));
+    }
+    Ok(Some(last).filter(|last| *last > state.feed_cursor(feed_config::feed_name_param(params))))
+}
+
+/// The new value of the field `what`, or null to keep the stored one. `parts` outlasts a new filter
+/// that does not mention it.
+fn filter_to_store(state: &State, params: &Params, form: FeedFormat) -> Result<Value, RpcError> {
+    let mut what = params.get("what").cloned().unwrap_or_default();
+    if state.feature_level < feature_level::FEED_PARTS {
+        let is_given = what.get("parts").is_some();
+        return if is_given { Err(RpcError::not_in_this_version("what")) } else { Ok(what) };
+    }
+    let parts = match configured_feeds(state).get(feed_config::feed_name_param(params)) {
+        None => form.is_for_people().then_some(false),
+        Some(_) if what.is_null() => None,
+        Some(stored) => stored.what.parts,
+    };
+    if let Some(parts) = parts.filter(|_| what["parts"].is_null()) {
+        what["parts"] = json!(parts);
+    }
+    Ok(what)
 }
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {

@@ -2,7 +2,6 @@
 
 use super::{image_and_plan_lookup, inventory, plan_rows, update_options};
 use crate::devices::shared_params::{self, DEVICES};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -35,7 +34,8 @@ pub(crate) static JOB: Job = Job {
                 "expires_in_s",
                 ParamType::Int,
                 "seconds until the snapshot is deleted (default: never)",
-            ),
+            )
+            .with_range(1, EXPIRY_S_MAX),
         ],
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
@@ -44,13 +44,7 @@ pub(crate) static JOB: Job = Job {
                 shared_params::str_param(params, "name")
             ))]
         },
-        precheck: |params| {
-            check_name("name", shared_params::str_param(params, "name")).and(check_param_range(
-                params,
-                "expires_in_s",
-                1..=EXPIRY_S_MAX,
-            ))
-        },
+        precheck: |params| check_name("name", shared_params::str_param(params, "name")),
         state_check: shared_params::check_device_selectors,
         targets: crate::devices::shared_params::resolve_targets_default_all,
         ..update_options::ACT

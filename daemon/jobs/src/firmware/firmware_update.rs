@@ -10,6 +10,7 @@ use crate::devices::action::action_context::{
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
+use crate::plan_lookup::applies_firmware_plan;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::device_action::JobPermitScope;
@@ -74,7 +75,8 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn = applies_plan(params) && !shared_params::bool_param(params, "beside");
+            let takes_turn =
+                applies_firmware_plan(params) && !shared_params::bool_param(params, "beside");
             Vec::from_iter(takes_turn.then(|| JobPathLock::write("firmware/update")))
         },
         precheck: check_param_combination,
@@ -87,10 +89,6 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_update(run)),
 };
 
-fn applies_plan(params: &Params) -> bool {
-    params.contains_key("plan") || shared_params::bool_param(params, "unseen")
-}
-
 fn check_param_combination(params: &Params) -> Result<(), RpcError> {
     let has = |name: &str| params.contains_key(name);
     if !["devices", "snapshot", "plan"].into_iter().any(has) {
@@ -102,7 +100,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
             }
-            true if !applies_plan(params) => "this call only plans; give this with `plan`",
+            true if !applies_firmware_plan(params) => "this call only plans; give this with `plan`",
             _ => continue,
         };
         return Err(RpcError::invalid(name, why));
@@ -162,7 +160,7 @@ fn permit_scope_for_call(
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
-    if !applies_plan(run.params()) || run.is_action_dry_run() {
+    if !applies_firmware_plan(run.params()) || run.is_action_dry_run() {
         return Ok(json!(match run.str_param("plan") {
             Some(id) =>
                 FirmwareUpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),

@@ -3,7 +3,6 @@
 
 use crate::devices::action::action_params::{DeviceActionKind, DeviceActionParams};
 use crate::devices::shared_params;
-use crate::error::check_param_range;
 use serde::Deserialize;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -69,12 +68,14 @@ const INHERITED: [Param; 9] = [
         "limit_s",
         ParamType::Int,
         "the time limit in seconds for one image on one target (default: 5400)",
-    ),
+    )
+    .with_range(1, LIMIT_S.1.cast_signed()),
     Param::optional(
         "when",
         ParamType::Line,
         "when the BMC applies the image: restart or now (default: restart)",
-    ),
+    )
+    .with_choices(&["restart", "now"]),
 ];
 
 /// Appends the `INHERITED` parameters to a job's own parameter list.
@@ -124,7 +125,7 @@ pub fn check_inherited_params(params: &Params) -> Result<(), RpcError> {
     if !["", "restart", "now"].contains(&shared_params::str_param(params, "when")) {
         return Err(RpcError::invalid("when", "give restart or now"));
     }
-    check_param_range(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
+    Ok(())
 }
 
 /// Reads the parameters that select images.

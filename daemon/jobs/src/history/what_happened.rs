@@ -1,6 +1,5 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::file_timeline;
 use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_subject::TimelineSubject;
 use super::what_happened_context::{TimelineReport, WhatHappenedContext};
@@ -8,7 +7,8 @@ use super::{
     config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
     user_timeline,
 };
-use crate::error::{check_param_range, invalid_param};
+use super::{file_timeline, row_details};
+use crate::error::invalid_param;
 use crate::{Job, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::PATH_BYTES_MAX;
@@ -57,6 +57,12 @@ pub(crate) static JOB: Job = Job {
                 "limit",
                 ParamType::Int,
                 "how many of the newest rows to return, 1 to 1000 (default: 200)",
+            )
+            .with_range(1, 1000),
+            Param::optional(
+                "details",
+                ParamType::Bool,
+                "add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of jobs",
             ),
         ],
         users: &[],
@@ -88,7 +94,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     if about.len() > PATH_BYTES_MAX + "path:".len() {
         return Err(invalid_param("about", format!("`about` has {PATH_BYTES_MAX} bytes at most")));
     }
-    check_param_range(params, "limit", 1..=1000)
+    Ok(())
 }
 
 fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> {
@@ -139,9 +145,14 @@ fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> 
     for row in answer.rows.iter_mut().filter(|row| row.record > question.state.chain.index) {
         row.record = 0;
     }
+    let mut rows = Vec::from_iter(answer.rows.iter().map(|row| json!(row)));
+    if question.run.bool_param("details", false) {
+        let path = if let TimelineSubject::Path(path) = &about { path.as_str() } else { "" };
+        rows.iter_mut().for_each(|row| row_details::add_job_details(question.run, row, path));
+    }
     Ok(json!({
         "answers": answer.sentences,
-        "rows": answer.rows,
+        "rows": rows,
         "left_out": answer.left_out + surplus as u64,
         "from": answer.from,
         "to": question.to,

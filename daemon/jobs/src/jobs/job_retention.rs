@@ -3,7 +3,9 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::general_settings::ClusterSettingDeclaration;
+use tiebeam_core::general_settings::{
+    ClusterSettingDeclaration, HISTORY_BYTES, READS_KEEP_COUNT, READS_KEEP_DAYS,
+};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
@@ -28,17 +30,19 @@ pub(crate) static JOB: Job = Job {
             be restored. Without parameters, the job changes nothing. Returns the values in \
             effect.",
         params: &[
-            Param::optional("keep_days", ParamType::Int, "how many days to keep records of reads"),
-            Param::optional("keep_count", ParamType::Int, "how many records of reads to keep"),
+            Param::optional("keep_days", ParamType::Int, "how many days to keep records of reads")
+                .with_range(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1),
+            Param::optional("keep_count", ParamType::Int, "how many records of reads to keep")
+                .with_range(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1),
             Param::optional(
                 "keep_bytes",
                 ParamType::Int,
                 "the maximum size of the history in bytes, or 0 for no cluster-wide limit",
-            ),
+            )
+            .with_range(HISTORY_BYTES.0, HISTORY_BYTES.1),
         ],
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
         locks: |_, _| vec![JobPathLock::write("settings/history")],
-        precheck: check_params,
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(job_retention(run)),
@@ -53,19 +57,9 @@ fn requested_settings(
         let Some(value) = params.get(name) else { continue };
         let setting = ClusterSettingDeclaration::find("history", key)
             .map_err(|e| invalid_param(name, e.to_string()))?;
-        if setting.validate_value(value).is_err() {
-            return Err(invalid_param(
-                name,
-                format!("`{name}` must be {}", setting.allowed_values()),
-            ));
-        }
         wanted.push((setting, value.clone()));
     }
     Ok(wanted)
-}
-
-fn check_params(params: &Params) -> Result<(), RpcError> {
-    requested_settings(params).map(drop)
 }
 
 async fn job_retention(run: Run) -> Result<Value, JobError> {

@@ -1,6 +1,6 @@
 //! `command_run`: runs a program on nodes.
 
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
@@ -60,12 +60,14 @@ pub(crate) static JOB: Job = Job {
                 "timeout_s",
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 86400 (default: 300)",
-            ),
+            )
+            .with_range(1, 86_400),
             Param::optional(
                 "output_bytes_max",
                 ParamType::Int,
                 "how many bytes of output to keep per node, or 0 to keep none",
-            ),
+            )
+            .with_range(0, 1 << 30),
             node_batches::BATCH,
             node_batches::STOP_AFTER_FAILURES,
             Param::optional(
@@ -100,8 +102,6 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         let text = "a variable's name must have letters, digits and _ only, and not be LD_…";
         return Err(invalid_param("env", text).hint("LD_… would run other code than exec.allow"));
     }
-    check_param_range(params, "timeout_s", 1..=86_400)?;
-    check_param_range(params, "output_bytes_max", 0..=1 << 30)?;
     node_batches::check_batch_params(params)
 }
 

@@ -1,7 +1,7 @@
 //! `debug_collect`: collects a support archive.
 
 use crate::environment_traits::SupportArchiveRequest;
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::node_selector;
 use crate::nodes::journalctl;
 use crate::{Job, JobError, Run};
@@ -39,7 +39,8 @@ pub(crate) static JOB: Job = Job {
                 "timeout",
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 600 (default: 60)",
-            ),
+            )
+            .with_range(1, 600),
         ],
         examples: &[r#"{}"#, r#"{"nodes": [11], "start_date": "2026-11-20 06:00:00"}"#],
         deadline_s: Some(1800),
@@ -62,7 +63,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         }
     }
     journalctl::check_time_range(params, "start_date", "end_date")?;
-    check_param_range(params, "timeout", 1..=600)
+    Ok(())
 }
 
 async fn debug_collect(run: Run) -> Result<Value, JobError> {

@@ -1,6 +1,6 @@
 //! `log_collect`: collects the journal entries of services from nodes.
 
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::journalctl::{
@@ -43,7 +43,8 @@ pub(crate) static JOB: Job = Job {
                 "error_level",
                 ParamType::Line,
                 "the minimum severity: ERR, WARN, NOTICE or INFO",
-            ),
+            )
+            .with_choices(&["EMERG", "ALERT", "CRIT", "ERR", "WARN", "NOTICE", "INFO", "DEBUG"]),
             Param::optional(
                 "identifier",
                 ParamType::Line,
@@ -58,7 +59,8 @@ pub(crate) static JOB: Job = Job {
                 "timeout_s",
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 3600 (default: 60)",
-            ),
+            )
+            .with_range(1, 3600),
             node_batches::BATCH,
             node_batches::STOP_AFTER_FAILURES,
         ],
@@ -113,7 +115,6 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             invalid_param("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
     }
-    check_param_range(params, "timeout_s", 1..=3600)?;
     node_batches::check_batch_params(params)
 }
 

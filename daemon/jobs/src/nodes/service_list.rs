@@ -1,6 +1,5 @@
 //! `service_list`: lists the services of nodes.
 
-use crate::error::check_param_range;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
@@ -23,16 +22,14 @@ pub(crate) static JOB: Job = Job {
                 "timeout_s",
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 3600 (default: 60)",
-            ),
+            )
+            .with_range(1, 3600),
             node_batches::BATCH,
             node_batches::STOP_AFTER_FAILURES,
         ],
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
-        precheck: |params| {
-            check_param_range(params, "timeout_s", 1..=3600)?;
-            node_batches::check_batch_params(params)
-        },
+        precheck: |params| node_batches::check_batch_params(params),
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(service_list(run)),

@@ -3,7 +3,7 @@
 //! All service jobs share this module. A unit name is validated before it is put into a command, so
 //! it cannot be an option or a path.
 
-use crate::error::{check_param_range, invalid_param};
+use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, JobError, Run};
@@ -42,12 +42,14 @@ const TIMEOUT: Param = Param::optional(
     "timeout_s",
     ParamType::Int,
     "the time limit per node in seconds, 1 to 3600 (default: 60)",
-);
+)
+.with_range(1, 3600);
 const SETTLE: Param = Param::optional(
     "settle_s",
     ParamType::Int,
     "seconds after which the service must still be up, 0 to 3600 (default: 3)",
-);
+)
+.with_range(0, 3600);
 
 /// Parameters of a job about one service.
 pub(crate) const PARAMS: &[Param] =
@@ -99,8 +101,6 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";
         return Err(invalid_param("service", text).hint("for example sshd"));
     }
-    check_param_range(params, "timeout_s", 1..=3600)?;
-    check_param_range(params, "settle_s", 0..=3600)?;
     node_batches::check_batch_params(params)
 }
 

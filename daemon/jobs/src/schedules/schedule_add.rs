@@ -2,7 +2,6 @@
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config::{self, SECRETS_KEY, ScheduleConfig, all_schedules, name_param};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -39,12 +38,14 @@ pub(crate) static JOB: Job = Job {
                 "start_within_s",
                 ParamType::Int,
                 "a run that cannot begin within this many seconds times out (default: 3600)",
-            ),
+            )
+            .with_range(1, YEAR_S),
             Param::optional(
                 "deadline_s",
                 ParamType::Int,
                 "the deadline of each run, in seconds (default: that of the job)",
-            ),
+            )
+            .with_range(1, YEAR_S),
         ],
         examples: &[r#"{"name": "df", "cron": "30 2 * * *", "job": "command_run",
             "params": {"argv": ["/usr/bin/df"]}}"#],
@@ -92,8 +93,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("name", "give up to 63 letters, digits, `.`, `_` and `-`"));
     }
     cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
-    check_param_range(params, "start_within_s", 1..=YEAR_S)?;
-    check_param_range(params, "deadline_s", 1..=YEAR_S)
+    Ok(())
 }
 
 fn check_caller_may_run(

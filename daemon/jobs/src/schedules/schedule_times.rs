@@ -2,7 +2,6 @@
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -18,13 +17,14 @@ pub(crate) static JOB: Job = Job {
             CRON,
             ZONE,
             Param::optional("after", ParamType::Line, "a time with its zone (default: now)"),
-            Param::optional("count", ParamType::Int, "how many times, at most 100 (default: 5)"),
+            Param::optional("count", ParamType::Int, "how many times, at most 100 (default: 5)")
+                .with_range(1, 100),
         ],
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
             cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
             parse_after_time(params)?;
-            check_param_range(params, "count", 1..=100)
+            Ok(())
         },
         ..schedule_config::READ
     },

@@ -2,7 +2,6 @@
 
 use crate::data_volumes::{self, VolumeOperationClient, ignored_legacy_param};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -43,7 +42,8 @@ pub(crate) static CREATE: Job = Job {
             setting `databases.disks` names the disks. Returns the volume's id.",
         params: &[
             Param::mandatory("name", ParamType::Line, "up to 63 letters, digits, _ and -"),
-            Param::mandatory("type", ParamType::Line, "the type of the volume: data"),
+            Param::mandatory("type", ParamType::Line, "the type of the volume: data")
+                .with_choices(&["data"]),
             Param::mandatory("disk", ParamType::Line, "a disk of the setting databases.disks"),
             Param::mandatory(
                 "size",
@@ -55,7 +55,8 @@ pub(crate) static CREATE: Job = Job {
                 "redundancy",
                 ParamType::Int,
                 "2: each commit waits for a standby; 1: it does not, and failover is manual",
-            ),
+            )
+            .with_range(1, INSTANCES_MAX as i64),
             data_volumes::OWNER,
             ignored_legacy_param("block_size"),
             ignored_legacy_param("labels"),
@@ -161,7 +162,7 @@ fn check_create_params(params: &Params) -> Result<(), RpcError> {
     }
     data_volumes::size_param(params, "size")?;
     data_volumes::owner_param(params)?;
-    check_param_range(params, "redundancy", 1..=INSTANCES_MAX as i64)
+    Ok(())
 }
 
 fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {

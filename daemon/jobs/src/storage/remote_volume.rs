@@ -3,7 +3,6 @@
 use crate::backup_stores::{self, SECTION};
 use crate::data_volumes::{self, ignored_legacy_param};
 use crate::devices::shared_params;
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -50,14 +49,16 @@ pub(crate) static ADD: Job = Job {
         description: "Databases can then be backed up to it, and `firmware_image_load` can read \
             from `volume://NAME/…`. Returns `{name, id}`.",
         params: &[
-            Param::mandatory("vol_type", ParamType::Line, "the type of the volume: s3 or file"),
+            Param::mandatory("vol_type", ParamType::Line, "the type of the volume: s3 or file")
+                .with_choices(&["s3", "file"]),
             Param::mandatory(
                 "url",
                 ParamType::Line,
                 "the URL of the volume: https://HOST/BUCKET, https://BUCKET.HOST or file:///…",
             ),
             Param::optional(NAME, ParamType::Line, "a new name (default: r plus its number)"),
-            Param::optional(ID, ParamType::Int, "an unused number for the volume, from 10000"),
+            Param::optional(ID, ParamType::Int, "an unused number for the volume, from 10000")
+                .with_range(FIRST_ID as i64, i32::MAX as i64),
             Param::optional(
                 "credential",
                 ParamType::Line,
@@ -88,7 +89,6 @@ pub(crate) static ADD: Job = Job {
             ignored_legacy_param("options"),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
-        precheck: |params| check_param_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
         state_check: |state, _, params| volume_from_params(state, params).map(drop),
         ..SINGLE_VOLUME
     },

@@ -2,7 +2,6 @@
 //! the volume's databases wait for a standby.
 
 use super::data_volume::{FIELDS, SINGLE_VOLUME, VID, VNAME};
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run, data_volumes};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -13,12 +12,16 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{self, INSTANCES_MAX, VOLUMES_SECTION};
 
 const CHANGE: JobDeclaration = JobDeclaration {
-    params: &[VNAME, VID, Param::mandatory("delta", ParamType::Int, "the size of the change")],
+    params: &[
+        VNAME,
+        VID,
+        Param::mandatory("delta", ParamType::Int, "the size of the change")
+            .with_range(1, INSTANCES_MAX as i64 - 1),
+    ],
     groups: &["root", "exaadm", "exastoradm"],
     examples: &[r#"{"vname": "pg", "delta": 1}"#],
     kind: JobDeclaration::MODIFY.kind,
     locks: |_, _| vec![JobPathLock::write(VOLUMES_SECTION), JobPathLock::read(SECTION)],
-    precheck: |params| check_param_range(params, "delta", 1..=INSTANCES_MAX as i64 - 1),
     since_level: feature_level::DATABASE_CHANGES,
     ..SINGLE_VOLUME
 };

@@ -2,7 +2,6 @@
 //! render files.
 
 use super::{NAME, find_template_from_params, name_param};
-use crate::error::check_param_range;
 use crate::node_selector::{self, NODES_HELP};
 use crate::{Job, JobError, Run, plugin_declarations};
 use serde::Deserialize;
@@ -60,7 +59,8 @@ pub(crate) static SET: Job = Job {
                 ParamType::Name,
                 "the system user for the commands (default: the first of `exec.users`)",
             ),
-            Param::optional("batch", ParamType::Int, "how many nodes change at once (default: 1)"),
+            Param::optional("batch", ParamType::Int, "how many nodes change at once (default: 1)")
+                .with_range(1, 1000),
             Param::optional(
                 "auto",
                 ParamType::Bool,
@@ -145,7 +145,6 @@ fn parse_files_param(params: &Params) -> Result<BTreeMap<String, TemplateFile>, 
 }
 
 fn parse_template(params: &Params) -> Result<Template, RpcError> {
-    check_param_range(params, "batch", 1..=1000)?;
     let list = |name: &str| params.get(name).and_then(|it| Vec::<String>::deserialize(it).ok());
     let parse_read = |text: String| {
         let path =

@@ -1,7 +1,6 @@
 //! `token_create`, `token_list` and `token_revoke`: manage the API tokens with which programs log
 //! in.
 
-use crate::error::check_param_range;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
@@ -47,10 +46,10 @@ pub(crate) static CREATE: Job = Job {
                 "ttl_s",
                 ParamType::Int,
                 "seconds for which it is valid, or 0 for ever (default: 90 days)",
-            ),
+            )
+            .with_range(0, TTL_S_MAX),
         ],
         examples: &[r#"{"username": "alice", "name": "ci", "ttl_s": 86400}"#],
-        precheck: |params| check_param_range(params, "ttl_s", 0..=TTL_S_MAX),
         state_check: |state, caller, params| check_new_token(state, caller, params).map(drop),
         ..BASE
     },

@@ -1,6 +1,5 @@
 //! `group_create`: creates a group.
 
-use crate::error::check_param_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -21,14 +20,14 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Name,
                 "the group's name: up to 32 lowercase letters, digits, _ and -",
             ),
-            Param::mandatory("groupid", ParamType::Int, "a numeric id that no other group has"),
+            Param::mandatory("groupid", ParamType::Int, "a numeric id that no other group has")
+                .with_range(0, users::ID_MAX),
         ],
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {
             let name = params.get("groupname").and_then(Value::as_str).unwrap_or_default();
             vec![JobPathLock::write(format!("groups/{name}"))]
         },
-        precheck: |params| check_param_range(params, "groupid", 0..=users::ID_MAX),
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(group_create(run)),

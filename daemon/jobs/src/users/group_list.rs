@@ -12,8 +12,8 @@ pub(crate) static JOB: Job = Job {
         summary: "List the groups",
         description: "Returns one entry per group, by name: `{id}`. The groups root and exaadm \
             administer the cluster, monitor can read /metrics, and auditor can see every \
-            job's record. The groups exadbadm, exastoradm, exabfsadm and exausers are \
-            reserved for jobs in later versions.",
+            job's record. The groups exadbadm, exastoradm and exabfsadm administer \
+            databases, volumes and buckets.",
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(group_list(run)),

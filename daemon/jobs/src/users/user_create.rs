@@ -1,6 +1,5 @@
 //! `user_create`: creates a user.
 
-use crate::error::check_param_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -35,7 +34,8 @@ pub(crate) static JOB: Job = Job {
                 "userid",
                 ParamType::Int,
                 "a numeric id that no other user has, such as 1001",
-            ),
+            )
+            .with_range(0, users::ID_MAX),
             Param::mandatory(
                 "group",
                 ParamType::IntOrLine,
@@ -77,7 +77,6 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_param_range(params, "userid", 0..=users::ID_MAX)?;
     if params.get("password").is_some_and(|password| password == "") {
         return Ok(());
     }

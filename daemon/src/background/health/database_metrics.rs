@@ -1,22 +1,17 @@
 //! Prometheus metrics for databases. Each node reports its own PostgreSQL instances. The master
 //! also reports the overall health of each database.
 
+use super::labelled_gauges::LabelledGauges;
 use crate::engine::Engine;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
-use std::collections::BTreeMap;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase};
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
 /// A gauge's name and help text, and its value if it is known.
 type GaugeSample = (&'static str, &'static str, Option<u64>);
-type GaugesByDatabase = Family<[(&'static str, String); 1], Gauge>;
 
-pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry) {
+pub(super) fn add_database_gauges(engine: &Engine, gauges: &mut LabelledGauges) {
     let state = engine.applied.state();
-    let mut families: BTreeMap<(&str, &str), GaugesByDatabase> = BTreeMap::new();
     for (name, database) in database_config::databases(&state) {
         let mut samples = Vec::new();
         if database.instance_nodes().contains(&engine.identity.node_id) {
@@ -31,15 +26,10 @@ pub(super) fn register_database_metrics(engine: &Engine, registry: &mut Registry
             ));
             samples.extend(database_health_gauges(&engine.database_health(&state, database)));
         }
-        let label = [("database", name)];
         for (metric, help, value) in samples {
             let Some(value) = value else { continue };
-            let family = families.entry((metric, help)).or_default();
-            family.get_or_create(&label).set(i64::try_from(value).unwrap_or(i64::MAX));
+            gauges.set(&format!("database_{metric}"), help, &[("database", &name)], value);
         }
-    }
-    for ((metric, help), family) in families {
-        registry.register(format!("database_{metric}"), help, family);
     }
 }
 

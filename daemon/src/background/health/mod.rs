@@ -4,6 +4,8 @@ mod address_mismatch;
 mod bucket_file_problems;
 mod database_metrics;
 pub mod database_problems;
+mod device_and_feed_metrics;
+mod labelled_gauges;
 pub mod prometheus_metrics;
 pub mod support_archive;
 mod token_and_template_problems;
@@ -140,7 +142,7 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
     for (feed, why) in engine.retry_errors.errors_of_kind("feed_stuck") {
-        add("feed", format!("delivery of the feed {feed} has failed for an hour: {why}"));
+        add("feed", format!("the feed {feed} is stuck: {why}"));
     }
     for job in engine.retry_errors.errors_of_kind("revert").keys() {
         let remedy = "`tiebeam history` has the reason; remove the cause, or confirm the change";

@@ -2,6 +2,8 @@
 //!
 //! Labels come from bounded sets, such as outcomes and the names of databases.
 
+use super::labelled_gauges::LabelledGauges;
+use super::{database_metrics, device_and_feed_metrics};
 use crate::engine::Engine;
 use crate::state::metrics::JobOutcomeMetricLabel;
 use prometheus_client::encoding::text::encode;
@@ -23,6 +25,11 @@ pub fn render_metrics(engine: &Engine) -> String {
     registry.register("jobs", "Jobs archived, by outcome", metrics.jobs.clone());
     let counters = [
         ("volatile_reads", "Reads that left no record", &metrics.volatile_reads),
+        (
+            "firmware_updates_failed",
+            "Firmware updates that did not end ok",
+            &metrics.firmware_updates_failed,
+        ),
         ("replans", "Plans made again because a read had changed", &metrics.replans),
         ("hand_edits", "Edits of the published configuration by hand", &metrics.hand_edits),
         ("snapshots", "Snapshots taken", &metrics.snapshots),
@@ -46,7 +53,12 @@ pub fn render_metrics(engine: &Engine) -> String {
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     }
-    super::database_metrics::register_database_metrics(engine, &mut registry);
+    let mut labelled = LabelledGauges::default();
+    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    labelled.set("build_info", "Always 1; the label has the version", &version, 1);
+    database_metrics::add_database_gauges(engine, &mut labelled);
+    device_and_feed_metrics::add_master_gauges(engine, &mut labelled);
+    labelled.register_in(&mut registry);
     let mut text = String::new();
     match encode(&mut text, &registry) {
         Ok(()) => text,
@@ -132,6 +144,11 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             "schedules_failing",
             "Schedules whose last run did not end ok",
             count(state.failing_schedule_count()),
+        ),
+        (
+            "devices_held",
+            "Devices that a user or a job holds",
+            device_and_feed_metrics::held_device_count(&state),
         ),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),

@@ -1,6 +1,7 @@
 //! Delivers one notification to a feed's destination. Errors never include the URL, which may be a
 //! secret.
 
+use super::delivery_error::{self, DeliveryError, DeliveryErrorKind};
 use super::notification::FeedNotification;
 use crate::engine::Engine;
 use crate::local::wall_clock::wall_now;
@@ -10,7 +11,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 use std::io;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config_tree::sealed_ciphertext;
@@ -21,6 +22,10 @@ use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+const ERROR_BODY_BYTES_MAX: usize = 4096;
+/// The exit statuses of sendmail for bad data, an unknown user and an unknown host (`sysexits.h`).
+const MAIL_REFUSALS: [i32; 3] = [65, 67, 68];
 
 /// The destination of a feed, with its secrets decrypted.
 pub struct NotificationDestination {
@@ -71,19 +76,17 @@ impl NotificationDestination {
     }
 
     /// Delivers a message, and returns once the receiver has accepted it.
-    pub async fn deliver(&self, message: &FeedNotification) -> Result<(), String> {
+    pub(super) async fn deliver(&self, message: &FeedNotification) -> Result<(), DeliveryError> {
         let sent = async {
             match self.feed.form {
                 FeedFormat::Webhook => self.post_webhook(message, json!(message)).await,
                 FeedFormat::Slack => self.post_webhook(message, slack_payload(message)).await,
                 FeedFormat::Teams => self.post_webhook(message, teams_payload(message)).await,
-                FeedFormat::Mail => {
-                    self.send_mail(message).await.map_err(|error| format!("sendmail: {error}"))
-                }
+                FeedFormat::Mail => mail_result(self.send_mail(message).await),
                 FeedFormat::Lines => self
                     .write_to_file_or_syslog(message)
                     .await
-                    .map_err(|error| format!("{}: {error}", *self.to)),
+                    .map_err(|error| format!("{}: {error}", *self.to).into()),
             }
         };
         tokio::time::timeout(DELIVERY_TIMEOUT, sent)
@@ -93,9 +96,10 @@ impl NotificationDestination {
 
     async fn post_webhook(
         &self,
-        FeedNotification { id, .. }: &FeedNotification,
+        message: &FeedNotification,
         body: Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), DeliveryError> {
+        let id = &message.id;
         let body = body.to_string();
         let now_s = wall_now().0 / 1_000_000;
         let mut request =
@@ -106,12 +110,36 @@ impl NotificationDestination {
             request =
                 request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
         }
-        let status =
-            request.body(body).send().await.map_err(http_client::error_without_url)?.status();
-        status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
+        let response = request.body(body).send().await.map_err(http_client::error_without_url)?;
+        if response.status().is_success() {
+            return Ok(());
+        }
+        Err(self.error_from_response(response, message).await)
     }
 
-    async fn send_mail(&self, message: &FeedNotification) -> io::Result<()> {
+    async fn error_from_response(
+        &self,
+        response: reqwest::Response,
+        message: &FeedNotification,
+    ) -> DeliveryError {
+        let status = response.status();
+        let header = response.headers().get(reqwest::header::RETRY_AFTER);
+        let retry_after = header
+            .and_then(|value| delivery_error::parse_retry_after(value.to_str().ok()?, wall_now()));
+        let kind = DeliveryErrorKind::from_response(status, retry_after);
+        let mut text = format!("the receiver answers {status}");
+        if kind.is_permanent() {
+            let body = read_start_of_body(response).await;
+            let excerpt = delivery_error::body_excerpt(&body, &self.to);
+            // Every user sees the problem, so it must not quote a message about another user's job.
+            if !excerpt.is_empty() && !message.is_quoted_in(&body) {
+                text = format!("{text}: {excerpt}");
+            }
+        }
+        DeliveryError { kind, text }
+    }
+
+    async fn send_mail(&self, message: &FeedNotification) -> io::Result<ExitStatus> {
         let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
         let sender = self.feed.from.as_deref();
         let text = format_mail(sender, &recipients, message);
@@ -129,7 +157,7 @@ impl NotificationDestination {
         let written =
             child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
         let status = child.wait().await?;
-        if status.success() { written } else { Err(io::Error::other(status.to_string())) }
+        if status.success() { written.and(Ok(status)) } else { Ok(status) }
     }
 
     async fn write_to_file_or_syslog(&self, message: &FeedNotification) -> io::Result<()> {
@@ -155,6 +183,30 @@ impl NotificationDestination {
     }
 }
 
+async fn read_start_of_body(mut response: reqwest::Response) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while bytes.len() < ERROR_BODY_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+    };
+    // The status counts even if the body never ends.
+    let _ = tokio::time::timeout(ERROR_BODY_TIMEOUT, read).await;
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn mail_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
+    let status = ended.map_err(|error| format!("sendmail: {error}"))?;
+    let kind = match status.code() {
+        Some(0) => return Ok(()),
+        Some(code) if MAIL_REFUSALS.contains(&code) => DeliveryErrorKind::Refused,
+        _ => DeliveryErrorKind::Transient,
+    };
+    Err(DeliveryError { kind, text: format!("sendmail: {status}") })
+}
+
 fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
     state.config.get_by_segments(&[SECTION, name]).map(|entry| entry.revision())
 }
@@ -162,7 +214,7 @@ fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
 /// Formats a mail for `sendmail`. RFC 5322 limits a line to 998 bytes, so each recipient gets its
 /// own line and the body is quoted-printable.
 fn format_mail(sender: Option<&str>, recipients: &[&str], message: &FeedNotification) -> String {
-    let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
+    let subject = message.title(|text| text).replace(|c: char| !c.is_ascii(), "?");
     let body =
         format!("{}\n{}\n", message.plain_text(), message.console_url()).replace('\n', "\r\n");
     let lines = [

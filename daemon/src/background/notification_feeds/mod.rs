@@ -2,28 +2,31 @@
 //! formats the matching records as notifications, and delivers them to the feed's destination.
 
 mod delivery;
+mod delivery_error;
 mod notification;
+mod retry;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use delivery::NotificationDestination;
+use delivery_error::DeliveryError;
 use notification::FeedNotification;
+use retry::FeedFailureStreak;
+use serde::Deserialize;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
+use tiebeam_jobs::feed::FeedFilter;
+use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CURSOR_EVERY: Duration = Duration::from_secs(5);
-/// The first and the longest pause after a failure.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Time after which a failing feed is reported as a problem. A mere restart of the receiver should
-/// not raise an alert.
-const STUCK_AFTER: Duration = Duration::from_secs(3600);
 /// Number of records per read of the history.
 const PAGE: u64 = 500;
 
@@ -83,28 +86,20 @@ pub async fn run_feeds(engine: Arc<Engine>) {
 
 async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
     let mut receiver = None;
-    let mut failing = None;
+    let mut failures: Option<FeedFailureStreak> = None;
     loop {
         let before = sent.load(Relaxed);
         let result = deliver_next_records(&engine, &name, &mut receiver, &sent).await;
         let has_moved = sent.load(Relaxed) > before;
         if has_moved {
-            failing = None;
+            failures = None;
         }
-        let Err(why) = result else {
+        let Err(error) = result else {
             tokio::time::sleep(if has_moved { Duration::ZERO } else { POLL_INTERVAL }).await;
             continue;
         };
-        let open_errors = || {
-            ["feed", "feed_stuck"].map(|kind| engine.retry_errors.register_task(kind, name.clone()))
-        };
-        let (since, pause, [error, problem]) =
-            failing.get_or_insert_with(|| (Instant::now(), RETRY.0, open_errors()));
-        if since.elapsed() >= STUCK_AFTER {
-            problem.set_error(why.clone());
-        }
-        error.set_error(why);
-        tokio::time::sleep(std::mem::replace(pause, RETRY.1.min(2 * *pause))).await;
+        let streak = failures.get_or_insert_with(|| FeedFailureStreak::new(&engine, &name));
+        streak.report_and_wait(&engine, &error, sent.load(Relaxed) + 1).await;
     }
 }
 
@@ -113,7 +108,7 @@ async fn deliver_next_records(
     name: &str,
     receiver: &mut Option<NotificationDestination>,
     sent: &AtomicU64,
-) -> Result<(), String> {
+) -> Result<(), DeliveryError> {
     let from = sent.load(Relaxed) + 1;
     let history = engine.history.clone();
     let to = history.newest_index().min(from + PAGE);
@@ -139,7 +134,7 @@ async fn deliver_next_records(
         if pruned.is_none()
             && !master_succession::is_only_voter(&engine.applied.state(), engine.identity.node_id)
         {
-            return Err(format!("records {from} to {last} are not on the master yet"));
+            return Err(format!("records {from} to {last} are not on the master yet").into());
         }
         return receiver
             .deliver(&FeedNotification::for_deleted_records(engine, from, last))
@@ -157,15 +152,35 @@ async fn deliver_next_records(
         if !receiver.is_config_unchanged(&engine.applied.state(), name) {
             break;
         }
-        let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
-        if receiver.feed.what.matches(&record) {
-            receiver
-                .deliver(&FeedNotification::from_record(engine, archived.link.index, &record))
-                .await?;
+        if let Some(message) = notification_for(engine, &receiver.feed.what, &archived) {
+            receiver.deliver(&message).await?;
         }
         sent.store(archived.link.index, Relaxed);
     }
     Ok(())
+}
+
+/// The message about a record, unless the feed's filter leaves the record out.
+fn notification_for(
+    engine: &Engine,
+    filter: &FeedFilter,
+    archived: &Archived,
+) -> Option<FeedNotification> {
+    let index = archived.link.index;
+    let record: Value = serde_json::from_slice(&archived.canonical).ok()?;
+    if !filter.matches(&record) {
+        return None;
+    }
+    if record["event"].is_string() {
+        return Some(FeedNotification::for_event(engine, index, &record));
+    }
+    let job = JobRecord::deserialize(&record).ok()?;
+    let job_name = |id: &String| Some(engine.job_record(id).ok()??.0.name.to_string());
+    let ancestor_names = || engine.ancestor_job_ids(&job.job).iter().filter_map(job_name).collect();
+    if filter.is_covered_by_parent(&job, ancestor_names) {
+        return None;
+    }
+    Some(FeedNotification::for_job(engine, index, &job))
 }
 
 /// Sends a test notification to the feed `name`, for the job `feed_test`.
@@ -176,4 +191,5 @@ pub async fn send_test_notification(engine: &Engine, name: &str, job: &str) -> R
     NotificationDestination::from_config(engine, name)?
         .deliver(&FeedNotification::for_feed_test(engine, name, job))
         .await
+        .map_err(|error| error.text)
 }

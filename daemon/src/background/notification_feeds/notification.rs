@@ -2,9 +2,12 @@
 //! as plain text for people.
 
 use crate::engine::Engine;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
+use tiebeam_core::public_url::PublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
+use tiebeam_jobs::job_subject::{JobSubject, is_firmware_plan};
+use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
 /// A notification that is sent to a feed's receiver.
@@ -16,9 +19,12 @@ pub struct FeedNotification {
     kind: String,
     timestamp: Value,
     data: Value,
-    /// A one-line summary.
+    /// The one-line summary up to its subject.
     #[serde(skip)]
-    pub title: String,
+    title_start: String,
+    /// The devices or paths of a job, and the words that follow them in the summary.
+    #[serde(skip)]
+    subject_and_title_end: Option<(String, String)>,
 }
 
 impl FeedNotification {
@@ -33,52 +39,62 @@ impl FeedNotification {
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
-        data["url"] = json!(format!(
-            "https://{}/console/{page}",
-            engine.settings.load().advertised_address()
-        ));
+        let base = match PublicUrl::from_config(&engine.applied.state().config) {
+            Some(public) => public.base,
+            None => format!("https://{}", engine.settings.load().advertised_address()),
+        };
+        data["url"] = json!(format!("{base}/console/{page}"));
         data["cluster"] = json!(cluster);
         let timestamp = json!(engine.proposer.wall_now());
-        let title = sanitize_line(&format!("{cluster}: {title}"));
-        FeedNotification { id, kind: kind.to_owned(), timestamp, data, title }
+        let title_start = sanitize_line(&format!("{cluster}: {title}"));
+        let kind = kind.to_owned();
+        FeedNotification { id, kind, timestamp, data, title_start, subject_and_title_end: None }
     }
 
-    /// Builds the message for the record of a job or an event.
-    pub fn from_record(engine: &Engine, index: u64, record: &Value) -> FeedNotification {
-        let text = |key: &str| record[key].as_str().unwrap_or_default();
-        let pick =
-            |keys: &[&str]| Value::from_iter(keys.iter().map(|key| (*key, record[key].clone())));
-        if let Some(event) = record["event"].as_str() {
-            let node =
-                record["node"].as_u64().map(|node| format!(" on node {node}")).unwrap_or_default();
-            let message = FeedNotification::new(
-                engine,
-                (index.to_string(), &format!("event.{event}")),
-                pick(&["node", "text"]),
-                &format!("{event}{node}"),
-            );
-            return FeedNotification { timestamp: record["time"].clone(), ..message };
-        }
-        let mut data = pick(&["job", "name", "kind", "user", "outcome", "reason"]);
-        data["error"] = record["result"]["result_desc"].clone();
-        data["revision"] = record["result"]["result_revision"].clone();
-        data["whole"] = json!(
-            JobRecord::deserialize(record).ok().as_ref().and_then(|job| Some(job.part_of()?.0))
-        );
-        let title = format!(
-            "job {} {} by {}: {}",
-            text("job"),
-            text("name"),
-            text("user"),
-            text("outcome")
-        );
+    pub fn for_event(engine: &Engine, index: u64, record: &Value) -> FeedNotification {
+        let event = record["event"].as_str().unwrap_or_default();
+        let place = record["node"].as_u64().map(|node| format!(" on node {node}"));
         let message = FeedNotification::new(
             engine,
-            (index.to_string(), &format!("job.{}", text("outcome"))),
-            data,
-            &title,
+            (index.to_string(), &format!("event.{event}")),
+            json!({"node": record["node"], "text": record["text"]}),
+            &format!("{event}{}", place.unwrap_or_default()),
         );
-        FeedNotification { timestamp: record["stages"]["finished"].clone(), ..message }
+        FeedNotification { timestamp: record["time"].clone(), ..message }
+    }
+
+    pub fn for_job(engine: &Engine, index: u64, record: &JobRecord) -> FeedNotification {
+        let subject = JobSubject::from_record(record);
+        let data = json!({
+            "job": record.job,
+            "name": record.name,
+            "kind": record.kind,
+            "user": record.user,
+            "outcome": record.outcome,
+            "reason": record.reason,
+            "error": record.result.result_desc,
+            "revision": record.result.result_revision,
+            "whole": record.part_of().map(|(parent, _)| parent),
+            "devices": subject.devices,
+            "paths": subject.paths,
+            "database": subject.database,
+        });
+        let outcome = record.outcome.map_or("", Outcome::name);
+        let ending = if is_firmware_plan(record) { "planned" } else { outcome };
+        let title_end = format!("by {}: {ending}", record.user);
+        let described = subject.describe();
+        let rest = if described.is_some() { "on" } else { &title_end };
+        let message = FeedNotification::new(
+            engine,
+            (index.to_string(), &format!("job.{outcome}")),
+            data,
+            &format!("job {} {} {rest}", record.job, record.name),
+        );
+        FeedNotification {
+            timestamp: json!(record.stages.finished),
+            subject_and_title_end: described.map(|text| (sanitize_line(&text), title_end)),
+            ..message
+        }
     }
 
     /// Builds the notification that records were deleted before this feed could send them. The
@@ -122,6 +138,23 @@ impl FeedNotification {
         let details = details.filter_map(|(label, key)| {
             Some(format!("\n{label}{}", quote(sanitize_line(self.data[key].as_str()?))))
         });
-        self.title.clone() + &String::from_iter(details)
+        let details = String::from_iter(details);
+        self.title(quote) + &details
+    }
+
+    /// The one-line summary. `quote` is applied to a subject that a chat might read as markup.
+    pub fn title(&self, quote: impl Fn(String) -> String) -> String {
+        let Some((subject, end)) = self.subject_and_title_end.clone() else {
+            return self.title_start.clone();
+        };
+        let is_plain = subject.chars().all(|c| c.is_alphanumeric() || " /_.,-[]…".contains(c));
+        format!("{} {} {end}", self.title_start, if is_plain { subject } else { quote(subject) })
+    }
+
+    /// Whether `text` repeats a part of this message that only some users may see.
+    pub fn is_quoted_in(&self, text: &str) -> bool {
+        let mut details =
+            ["job", "reason", "text"].iter().filter_map(|key| self.data[key].as_str());
+        details.any(|detail| !detail.is_empty() && text.contains(detail))
     }
 }

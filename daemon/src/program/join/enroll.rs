@@ -163,6 +163,7 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
     if !node_identity::is_node_name(&options.name) {
         return given("--name must have 1 to 63 letters, digits, dots or dashes");
     }
+    crate::program::init::check_socket_path(&options.data).or_else(given)?;
     if options.listen.port() == 0 {
         return given("--listen must have a port");
     }

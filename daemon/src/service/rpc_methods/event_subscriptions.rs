@@ -130,7 +130,7 @@ fn next_event_page(
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
             return true;
         };
-        let ancestors = super::parent_child_fields::ancestor_ids(engine, &job);
+        let ancestors = engine.ancestor_job_ids(&job);
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
         filter.matches_any_job(&[job]) || filter.matches_any_job(&ancestors)
     });

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_jobs::job_subject;
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -19,7 +20,7 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 use tiebeamd_store::history::{
-    HistoryError, HistorySearchPage, HistorySearchRequest, PAGE_RECORDS_MAX,
+    HistoryError, HistorySearchPage, HistorySearchRequest, JobListingOptions, PAGE_RECORDS_MAX,
 };
 
 /// The longest time that a child job can outlive a stopped parent job, which equals the longest job
@@ -33,8 +34,8 @@ pub(super) const JOB_HISTORY: RpcMethodDeclaration = RpcMethodDeclaration {
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
     help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
-           stage, since, until, revision, job, kind, whole, \
-           with limit and cursor; `missing` lists the chain's \
+           stage, since, until, revision, job, kind, whole, parts, dry_runs, bookkeeping, \
+           with details, limit and cursor; `missing` lists the chain's \
            numbers that this node does not have, if there are any",
     run: |engine, call, arguments| Box::pin(job_history(engine, call, arguments)),
 };
@@ -114,21 +115,24 @@ fn search_history(
     request: &HistorySearchRequest,
     visible_to: Option<&str>,
 ) -> Result<HistorySearchPage, HistoryError> {
-    let HistorySearchRequest { filter, cursor, limit } = request;
+    let HistorySearchRequest { filter, cursor, limit, listing } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
     // The indexes do not identify child jobs or dry runs, so read the full record of each job that
     // might be either.
-    for summary in &mut page.records {
+    page.records.retain_mut(|summary| {
         let reason = summary["reason"].as_str();
         let may_be_child =
             reason.is_some_and(|why| filter.parent.is_some() || why.contains("part of "));
         let may_be_dry = summary["revision"].is_null()
             && ["modify", "act"].iter().any(|kind| summary["kind"] == *kind);
-        let id = summary["job"].as_str().filter(|_| may_be_child || may_be_dry);
-        if let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) {
-            add_parent_and_dry_run_fields(summary, &record);
-        }
-    }
+        let is_listing_asked = *listing != JobListingOptions::default();
+        let is_job = !summary["stage"].is_null();
+        let needs_record = may_be_child || may_be_dry || is_listing_asked && is_job;
+        let id = summary["job"].as_str().filter(|_| needs_record);
+        let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) else { return true };
+        add_record_fields(summary, &record, *listing);
+        !is_hidden(&record, *listing)
+    });
     page.records
         .retain(|summary| filter.parent.as_ref().is_none_or(|whole| summary["whole"] == **whole));
     let Some(device) = &filter.device else { return Ok(page) };
@@ -174,9 +178,10 @@ fn live_job_summaries(
                 user == &*job.record.user && job.sequence >= request.filter.first_own_job
             })
             && matches_filter(&job.record, request)
+            && !is_hidden(&job.record, request.listing)
     });
     jobs.take(PAGE_RECORDS_MAX)
-        .map(|job| job_record_summary(&job.record, job.stage.name()))
+        .map(|job| job_record_summary(&job.record, job.stage.name(), request.listing))
         .collect()
 }
 
@@ -213,7 +218,13 @@ fn matches_filter(record: &JobRecord, request: &HistorySearchRequest) -> bool {
         && filter.until.is_none_or(|until| submitted <= until)
 }
 
-fn job_record_summary(record: &JobRecord, stage: &str) -> Value {
+fn is_hidden(record: &JobRecord, listing: JobListingOptions) -> bool {
+    listing.hides_child_jobs && record.part_of().is_some()
+        || listing.hides_dry_runs && record.mode == Mode::DryRun
+        || listing.hides_bookkeeping && job_subject::is_bookkeeping(record)
+}
+
+fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOptions) -> Value {
     let mut summary = json!({
         "job": record.job,
         "name": record.name,
@@ -225,12 +236,18 @@ fn job_record_summary(record: &JobRecord, stage: &str) -> Value {
         "revision": record.result.result_revision,
         "reason": record.reason,
     });
-    add_parent_and_dry_run_fields(&mut summary, record);
+    add_record_fields(&mut summary, record, listing);
     summary
 }
 
-/// Adds the fields that only child jobs and dry runs have.
-fn add_parent_and_dry_run_fields(summary: &mut Value, record: &JobRecord) {
+/// Adds the fields that the indexes lack: those of child jobs and dry runs, and the details.
+fn add_record_fields(summary: &mut Value, record: &JobRecord, listing: JobListingOptions) {
+    if listing.has_details {
+        job_subject::add_subject_fields(summary, record);
+        if let Some(error) = job_subject::short_error(record) {
+            summary["error"] = json!(error);
+        }
+    }
     add_parent_fields(summary, record);
     if record.mode == Mode::DryRun {
         summary["mode"] = json!(record.mode);

@@ -400,6 +400,7 @@ async fn job_info(
         }
     }
     parent_child_fields::add_parent_fields(&mut info, &record);
+    tiebeam_jobs::job_subject::add_subject_fields(&mut info, &record);
     let children = parent_child_fields::live_child_summaries(&engine, &state, id);
     if !children.is_empty() {
         info["parts"] = json!(children);

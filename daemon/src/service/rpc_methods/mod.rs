@@ -10,6 +10,7 @@ mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
 mod login;
+pub mod openrpc_document;
 mod parent_child_fields;
 mod secret_reveal;
 mod web_console;
@@ -137,31 +138,6 @@ pub(crate) async fn until_revoked_or_isolated(engine: &Engine, call: &RpcCallCon
         () = until_revoked(engine, call) => {}
         () = cut_off => {}
     }
-}
-
-/// The OpenRPC document of `rpc.discover`.
-pub fn openrpc_document() -> Value {
-    let methods: Vec<Value> = METHODS
-        .iter()
-        .map(|method| {
-            let params: Vec<Value> = method
-                .arguments
-                .iter()
-                .map(|name| serde_json::json!({"name": name, "schema": {}}))
-                .collect();
-            serde_json::json!({
-                "name": method.name,
-                "description": method.help,
-                "params": params,
-                "result": {"name": "result", "schema": {}},
-            })
-        })
-        .collect();
-    serde_json::json!({
-        "openrpc": "1.2.6",
-        "info": {"title": "Tiebeam", "version": env!("CARGO_PKG_VERSION")},
-        "methods": methods,
-    })
 }
 
 /// The job that a call of `job_exec` or `job_start` names.

@@ -27,9 +27,3 @@ pub(super) fn live_child_summaries(engine: &Engine, state: &State, parent: &str)
     });
     summaries.collect()
 }
-
-/// The ids of a job's ancestors, starting with its parent.
-pub(super) fn ancestor_ids(engine: &Engine, job: &str) -> Vec<String> {
-    let parent = |id: &str| Some(engine.job_record(id).ok()??.0.part_of()?.0.to_owned());
-    std::iter::successors(parent(job), |id| parent(id)).collect()
-}

@@ -8,6 +8,7 @@ use crate::engine::Engine;
 use crate::engine::login_codes::LoginOrDownloadCodeGrant;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tiebeam_core::public_url::PublicUrl;
 use tiebeam_proto::yaml::{self, YamlError};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext, RpcMethodPlacement};
@@ -79,11 +80,18 @@ fn issue_console_code(
     if call.has_api_token() {
         return Err(RpcError::new(ErrorCode::Forbidden, "an API token cannot open the console"));
     }
+    // A code is valid only on this node, so the link takes the way that this call has taken.
+    let host = call.facts.headers.get("host").map(|host| format!("https://{host}"));
+    let called = host.as_deref().and_then(PublicUrl::parse);
+    let base = match PublicUrl::from_config(&engine.applied.state().config) {
+        Some(public) if called.is_some_and(|called| called.origin == public.origin) => public.base,
+        _ => format!("https://{}", settings.advertised_address()),
+    };
     let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
     let code =
         engine.codes.issue(LoginOrDownloadCodeGrant { call, output }).ok_or_else(too_many)?;
     let certificate = &served_certificate::describe_certificates(engine)["clients"];
-    let url = format!("https://{}/console/{url_prefix}{code}", settings.advertised_address());
+    let url = format!("{base}/console/{url_prefix}{code}");
     Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))
 }

@@ -76,7 +76,9 @@ pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_change
 pub use options::HistoryOptions;
 pub use record_transfer_format::{BATCH_BYTES, BackfillBatchDecodeError, HistoryBackfillBatch};
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};
-pub use search_filter::{HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest};
+pub use search_filter::{
+    HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest, JobListingOptions,
+};
 pub use segment_writer::HistoryOpenReport;
 pub use verify::{
     HistoryCorruption, HistoryDigestChainBounds, HistoryVerifyReport, verify_against_state,

@@ -102,6 +102,17 @@ pub struct HistorySearchRequest {
     pub cursor: Option<String>,
     /// The maximum number of records in the page, from 1 to [`PAGE_RECORDS_MAX`].
     pub limit: usize,
+    pub listing: JobListingOptions,
+}
+
+/// The keys of `job_history` that the indexes cannot serve. The caller applies them to the records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobListingOptions {
+    pub hides_child_jobs: bool,
+    pub hides_dry_runs: bool,
+    pub hides_bookkeeping: bool,
+    /// Whether each job's summary gets its target and its error.
+    pub has_details: bool,
 }
 
 impl HistorySearchRequest {
@@ -138,7 +149,12 @@ impl HistorySearchRequest {
             let digits = value.as_str().and_then(|digits| digits.parse().ok());
             value.as_u64().or(digits).ok_or_else(|| invalid_value_error(key, "an integer"))
         };
+        let flag = || value.as_bool().ok_or_else(|| invalid_value_error(key, "true or false"));
         match key {
+            "parts" => self.listing.hides_child_jobs = !flag()?,
+            "dry_runs" => self.listing.hides_dry_runs = !flag()?,
+            "bookkeeping" => self.listing.hides_bookkeeping = !flag()?,
+            "details" => self.listing.has_details = flag()?,
             "name" => filter.name = Some(text()?),
             "user" => filter.user = Some(text()?),
             "job" => filter.job = Some(text()?),
@@ -183,7 +199,7 @@ impl HistorySearchRequest {
                 let error = format!("`{shown}` is not a key of the filter");
                 return Err(RpcError::new(ErrorCode::InvalidArguments, error).field(shown).hint(
                     "name, user, node, device, outcome, stage, since, until, revision, job, \
-                     kind, whole, cursor, limit",
+                     kind, whole, parts, dry_runs, bookkeeping, details, cursor, limit",
                 ));
             }
         }

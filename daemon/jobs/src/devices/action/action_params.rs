@@ -3,7 +3,6 @@
 use crate::JobError;
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
-use crate::error::check_param_range;
 use crate::node_batches::{self, RollingNodeBatchLimits};
 use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitScope};
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
@@ -106,8 +105,6 @@ impl DeviceActionParams {
                 "give a number of devices or a share: 3, \"5%\"",
             ));
         }
-        check_param_range(params, "stop_after_failures", 1..=i64::MAX)?;
-        check_param_range(params, "drain_s", 1..=DURATION_MAX_S.cast_signed())?;
         if params.contains_key("drain_s") && !shared_params::bool_param(params, "drain") {
             return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
         }

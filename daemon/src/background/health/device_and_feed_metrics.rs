@@ -1,0 +1,78 @@
+//! Prometheus metrics for devices, firmware and notification feeds. Only the master reports them,
+//! because it alone probes the devices and delivers the messages.
+
+use super::labelled_gauges::LabelledGauges;
+use crate::engine::Engine;
+use crate::engine::device_states::ProbedDeviceStates;
+use tiebeam_core::State;
+use tiebeam_core::device_action::{DAY_US, device_action_lock};
+use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_proto::Outcome;
+
+const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
+/// A `partly` device answers, and a device with only a BMC is never more than that.
+const DOWN_STATES: [&str; 3] = ["off", "hung", "unknown"];
+
+pub(super) fn add_master_gauges(engine: &Engine, gauges: &mut LabelledGauges) {
+    if !engine.is_master() {
+        return;
+    }
+    let state = engine.applied.state();
+    if let Some(probed) = engine.device_states.load().as_deref() {
+        add_device_gauges(&state, probed, gauges);
+    }
+    add_firmware_gauges(&state, engine.applied.cluster_time_us(), gauges);
+    add_feed_gauges(engine, &state, gauges);
+}
+
+/// The number of devices that a user or a job holds.
+pub(super) fn held_device_count(state: &State) -> u64 {
+    let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
+    let entries = devices.into_iter().flat_map(|devices| devices.iter());
+    entries.filter_map(|(_, entry)| entry.as_map()?.get("held")).count() as u64
+}
+
+fn add_device_gauges(state: &State, probed: &ProbedDeviceStates, gauges: &mut LabelledGauges) {
+    for word in STATES {
+        let count = probed.values().filter(|own| *own == word).count();
+        gauges.set("devices", "Devices by state", &[("state", word)], count as u64);
+    }
+    for (device, word) in probed.iter().filter(|(_, word)| DOWN_STATES.contains(&word.as_str())) {
+        let is_expected = DeviceHold::for_device(&state.config, device).is_some()
+            || state.locks_held.conflicts_with_any(&[device_action_lock(device)]);
+        if !is_expected {
+            let help = "Devices that are down, and that nobody holds or acts on";
+            gauges.set("device_down", help, &[("device", device)], 1);
+        }
+    }
+}
+
+fn add_firmware_gauges(state: &State, clock_us: u64, gauges: &mut LabelledGauges) {
+    for (device, actions) in &state.acts {
+        let last = actions.iter().rfind(|action| action.aim.verb == "firmware");
+        let recent = last.filter(|last| clock_us.saturating_sub(last.ended_us) < DAY_US);
+        if recent.is_some_and(|last| !matches!(last.outcome, Outcome::Ok | Outcome::Cancelled)) {
+            let help = "Devices whose last firmware write failed, within the last 24 hours";
+            gauges.set("firmware_failed", help, &[("device", device)], 1);
+        }
+    }
+}
+
+fn add_feed_gauges(engine: &Engine, state: &State, gauges: &mut LabelledGauges) {
+    let failing = engine.retry_errors.errors_of_kind("feed");
+    let stuck = engine.retry_errors.errors_of_kind("feed_stuck");
+    for feed in tiebeam_jobs::feed::configured_feeds(state).into_keys() {
+        let lag = state.chain.index.saturating_sub(state.feed_cursor(&feed));
+        for (name, help, value) in [
+            ("feed_lag_records", "Records that the feed has not passed yet", lag),
+            (
+                "feed_failing",
+                "Whether its last delivery failed",
+                failing.contains_key(&feed).into(),
+            ),
+            ("feed_stuck", "Whether a person has to act", stuck.contains_key(&feed).into()),
+        ] {
+            gauges.set(name, help, &[("feed", &feed)], value);
+        }
+    }
+}

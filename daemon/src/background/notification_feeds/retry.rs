@@ -1,0 +1,105 @@
+//! Reports the failed deliveries of a feed, and waits between its attempts.
+
+use super::delivery_error::{DeliveryError, DeliveryErrorKind};
+use crate::engine::Engine;
+use crate::engine::retry_errors::TaskLastErrorHandle;
+use std::time::{Duration, Instant};
+use tiebeam_proto::Outcome;
+use tiebeam_proto::timeline::Seen;
+use tiebeamd_store::history::HistoryFilter;
+
+/// Time after which a failing feed is reported as a problem. A mere restart of the receiver should
+/// not raise an alert.
+const STUCK_AFTER: Duration = Duration::from_secs(3600);
+const FEED_SET_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const FEED_SETS_READ_MAX: usize = 100;
+
+/// The consecutive failures of one feed. Dropping this value ends the feed's error and its problem.
+pub(super) struct FeedFailureStreak {
+    feed: String,
+    since: Instant,
+    count: u32,
+    /// The error that `feed_list` shows.
+    error: TaskLastErrorHandle,
+    /// The entry of the cluster's `problems`.
+    problem: TaskLastErrorHandle,
+}
+
+impl FeedFailureStreak {
+    pub fn new(engine: &Engine, feed: &str) -> FeedFailureStreak {
+        FeedFailureStreak {
+            feed: feed.to_owned(),
+            since: Instant::now(),
+            count: 0,
+            error: engine.retry_errors.register_task("feed", feed.to_owned()),
+            problem: engine.retry_errors.register_task("feed_stuck", feed.to_owned()),
+        }
+    }
+
+    /// Publishes the failure to deliver the message about `record`, and returns when the next
+    /// attempt is due.
+    pub async fn report_and_wait(&mut self, engine: &Engine, error: &DeliveryError, record: u64) {
+        let feed = &self.feed;
+        let pause = error.kind.pause(self.count);
+        self.count = self.count.saturating_add(1);
+        let text = match error.kind {
+            DeliveryErrorKind::Transient => error.text.clone(),
+            DeliveryErrorKind::RetryAfter(_) => {
+                format!("{}, and asks for a pause of {} s", error.text, pause.as_secs())
+            }
+            DeliveryErrorKind::Refused => format!(
+                "{}. Remove the cause, or drop the message by `feed_set name: {feed} skip: {record}`",
+                error.text
+            ),
+            DeliveryErrorKind::Gone => {
+                format!(
+                    "{}. It is paused, and tries again each hour and after feed_set",
+                    error.text
+                )
+            }
+        };
+        if error.kind.is_permanent() || self.since.elapsed().max(pause) >= STUCK_AFTER {
+            self.problem.set_error(text.clone());
+        }
+        self.error.set_error(text);
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = wait_for_feed_set(engine, feed) => {}
+        }
+    }
+}
+
+/// Returns once somebody has run `feed_set` for this feed. The history is searched, because a call
+/// that changes no field leaves no trace in the configuration.
+async fn wait_for_feed_set(engine: &Engine, feed: &str) {
+    let mut searched = engine.history.newest_index();
+    loop {
+        tokio::time::sleep(FEED_SET_POLL_INTERVAL).await;
+        let newest = engine.history.newest_index();
+        if newest == searched {
+            continue;
+        }
+        let filter = HistoryFilter {
+            name: Some("feed_set".to_owned()),
+            outcome: Some(Outcome::Ok),
+            first_record: searched + 1,
+            ..HistoryFilter::default()
+        };
+        searched = newest;
+        let history = engine.history.clone();
+        let feed = feed.to_owned();
+        let search = tokio::task::spawn_blocking(move || {
+            let page =
+                history.search_index_fields(&filter, None, newest, FEED_SETS_READ_MAX).ok()?;
+            let records =
+                page.records.iter().filter_map(|(index, _)| history.record(*index).ok()?);
+            let mut calls = records.map(|record| Seen::read(&record.canonical));
+            calls.find(|call| {
+                call.mode != "dry_run" && call.parameters.get("name").is_some_and(|it| *it == feed)
+            })
+        });
+        if matches!(search.await, Ok(Some(_))) {
+            return;
+        }
+    }
+}

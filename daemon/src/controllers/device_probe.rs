@@ -1,0 +1,55 @@
+//! Probes all devices at the interval of the setting `devices.probe_every_s`, for the metrics.
+//!
+//! The probe is the function of `device_status`, run without a record. Its results stay in the
+//! probe process's cache, from which the console's overview is served.
+
+use crate::engine::Engine;
+use crate::engine::device_states::ProbedDeviceStates;
+use crate::pipeline::job_environment::JobNonceAndLiveJob;
+use crate::pipeline::job_function_runner::run_job_function;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::general_settings::integer_setting;
+use tiebeam_core::job_declaration::Params;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the node stops.
+pub async fn run_device_probe(engine: Arc<Engine>) {
+    let mut last_start: Option<Instant> = None;
+    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+        let every_s = integer_setting(&engine.applied.state().config, "devices", "probe_every_s");
+        if every_s == 0 || !engine.is_master() {
+            engine.device_states.store(None);
+            last_start = None;
+            continue;
+        }
+        if last_start.is_some_and(|start| start.elapsed().as_secs() < every_s) {
+            continue;
+        }
+        last_start = Some(Instant::now());
+        let states = engine.stop.run_until_cancelled(probe_all_devices(&engine)).await;
+        engine.device_states.store(states.flatten().map(Arc::new));
+    }
+}
+
+async fn probe_all_devices(engine: &Arc<Engine>) -> Option<ProbedDeviceStates> {
+    let job = tiebeam_jobs::find_job("device_status")?;
+    let params = Params::from_iter([
+        ("checks".to_owned(), json!(["state"])),
+        ("max_age_s".to_owned(), json!(0)),
+    ]);
+    let context = JobNonceAndLiveJob { nonce: String::new(), live: None };
+    let state = engine.applied.state();
+    let plan = run_job_function(engine, job, "root", &params, state, context, false).await;
+    if let Some(error) = &plan.error {
+        tracing::warn!(error, "the periodic probe of the devices has failed");
+    }
+    // A device has no state if the probe ran out of time before it was reached.
+    let state_of = |row: &Value| {
+        let state = row["state"].as_str()?;
+        Some((row["device"].as_str()?.to_owned(), state.to_owned()))
+    };
+    Some(plan.output?["rows"].as_array()?.iter().filter_map(state_of).collect())
+}

@@ -1,0 +1,92 @@
+"""The published schemas refuse what the daemon refuses, by an independent validator."""
+
+import ssl
+
+import httpx
+import pytest
+import tiebeam
+from jsonschema import Draft202012Validator
+
+from lab.cluster import PASSWORD
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    cluster = make_module_cluster()
+    cluster.output("device_set", devices="m1", address=cluster.nodes[0].host)
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def document(cluster):
+    return cluster.client.call("rpc.discover", [])
+
+
+def values_outside(schema):
+    if "enum" in schema:
+        yield "nonsense"
+    if "minimum" in schema:
+        yield schema["minimum"] - 1
+    if "maximum" in schema:
+        yield schema["maximum"] + 1
+
+
+def refused_field(cluster, job, params):
+    """The field that the daemon refuses in a dry run, if any."""
+    try:
+        cluster.client.start(job, params, dry_run=True)
+    except tiebeam.InvalidParameter as refusal:
+        return refusal.field
+    return None
+
+
+def test_every_job_has_a_schema_that_its_examples_fit(cluster, document):
+    schemas = document["components"]["schemas"]
+    assert sorted(schemas) == cluster.client.call("job_list", [])
+    job_exec = next(method for method in document["methods"] if method["name"] == "job_exec")
+    name, kwargs = (param["schema"] for param in job_exec["params"])
+    assert name["enum"] == sorted(schemas)
+    validator = Draft202012Validator(kwargs | {"components": document["components"]})
+    assert validator.is_valid({"params": {"path": "app/x", "value": 1}, "wait_s": 1.5})
+    assert not validator.is_valid({"params": {"nonsense": 1}})
+    for schema in schemas.values():
+        Draft202012Validator.check_schema(schema)
+        for example in schema["examples"]:
+            Draft202012Validator(schema).validate(example)
+
+
+def test_the_daemon_refuses_each_value_outside_an_enum_or_a_bound(cluster, document):
+    count = 0
+    for job, schema in document["components"]["schemas"].items():
+        for name, own in schema["properties"].items():
+            params = dict(schema["examples"][0])
+            for value in values_outside(own):
+                assert refused_field(cluster, job, params | {name: value}) == name, (job, value)
+                count += 1
+    assert count > 100
+    print(f"{count} values outside the schemas are refused")
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "name", "good", "bad"),
+    [
+        ("get", "/status", "format", ["json", "html"], ["", "xml"]),
+        ("get", "/status", "max_age_s", [0, 3600], [-1, 3601]),
+        ("get", "/status", "timeout_s", [1, 55], [0, 56]),
+        ("get", "/status", "h", ["m1"], ["", " ,", "m\t1"]),
+        ("get", "/status", "sort", ["-device"], [""]),
+        ("post", "/jobs", "tc_worker_id", ["m1"], ["", "all", "m[1-2]"]),
+        ("post", "/jobs", "request_id", ["a-1"], ["", ",", "a b", "a" * 65]),
+    ],
+)
+def test_openapi_and_the_routes_agree(cluster, method, path, name, good, bad):
+    tls = ssl.create_default_context(cafile=cluster.ca_file)
+    base = f"{cluster.nodes[0].url}/api/v1"
+    with httpx.Client(base_url=base, auth=("admin", PASSWORD), verify=tls, trust_env=False) as http:
+        operation = http.get("/openapi.json").json()["paths"][path][method]
+        schema = next(one["schema"] for one in operation["parameters"] if one["name"] == name)
+        usual = {"tc_worker_id": "m1", "task_name": "ping"} if method == "post" else {}
+        for value in good + bad:
+            status = http.request(method, path, params=usual | {name: value}).status_code
+            assert (status < 400) == (value in good), (value, status)
+            assert Draft202012Validator(schema).is_valid(value) == (value in good), value

@@ -1,0 +1,183 @@
+"""The demo with four machines off, a failed firmware update and a dead webhook.
+
+TIEBEAM_SCREENSHOTS names a folder for pictures of the pages.
+"""
+
+import contextlib
+import json
+import re
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import Profile, button, findings, log_in, row, shown_job, visit
+from lab.cluster import need, own_address, wait_for
+from lab.demo import open_demo
+from lab.neighbour import certificate, serving
+from lab.prometheus import dashboard_queries, open_prometheus, series
+from lab.receiver import Receiver
+
+OFF = ["node-01", "node-02", "node-03", "node-04"]
+OPERATING = Path(__file__).parents[3] / "daemon/docs/operating.md"
+
+
+def run(demo, job, **params):
+    status, output = demo.run(f"tiebeam exec -j -c {job} -A '{json.dumps(params)}' 2>errors | cat")
+    assert status == 0, output
+    return json.loads(output or "null")
+
+
+@pytest.fixture(scope="module")
+def receiver():
+    with Receiver() as receiver:
+        receiver.status = 410
+        yield receiver
+
+
+@pytest.fixture(scope="module")
+def demo(tmp_path_factory, receiver, sources):
+    with open_demo(tmp_path_factory.mktemp("demo"), variables=sources) as demo:
+        run(demo, "general_settings", changes={"devices": {"probe_every_s": 5}})
+        run(demo, "device_power", devices=OFF[:3], to="off")
+        run(demo, "feed_set", name="oncall", to=receiver.url)
+        yield demo
+
+
+@pytest.fixture(scope="module")
+def addresses(demo):
+    return [node["address"] for node in run(demo, "node_list").values()]
+
+
+@pytest.fixture(scope="module")
+def ask(demo, addresses, tmp_path_factory):
+    login = [demo.environment[f"TIEBEAM_{name}"] for name in ("CA", "USER", "PASSWORD_FILE")]
+    with open_prometheus(tmp_path_factory.mktemp("prometheus"), addresses, *login) as ask:
+        yield ask
+
+
+def open_console(profile, demo, url):
+    page = profile.context.new_page()
+    page.goto(url)
+    log_in(page, password=Path(demo.environment["TIEBEAM_PASSWORD_FILE"]).read_text().strip())
+    return page
+
+
+@pytest.fixture(scope="module")
+def page(browser, demo, addresses):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield open_console(profile, demo, f"https://{addresses[1]}/console/")
+
+
+def alerts(ask, *states):
+    found = [one["labels"] for one in ask("alerts")["alerts"] if one["state"] in states]
+    subjects = [(one["alertname"], one.get("device") or one.get("feed")) for one in found]
+    return {subject for subject in subjects if subject[1]}
+
+
+@pytest.mark.parametrize(
+    "states", [("pending", "firing"), pytest.param(("firing",), marks=pytest.mark.long)], ids=str
+)
+def test_prometheus_has_an_alert_for_each_trouble(ask, states):
+    wanted = {("TiebeamFirmwareFailed", "web-03"), ("TiebeamFeedStuck", "oncall")}
+    wanted |= {("TiebeamDeviceDown", name) for name in OFF}
+    wait_for("the alerts", lambda: alerts(ask, *states) == wanted, limit=240, pause=1)
+    print(" or ".join(states), *sorted(alerts(ask, *states)), sep="\n")
+    for query in dashboard_queries():
+        assert series(ask, query)
+
+
+def test_the_overview_names_each_trouble(page, ask):
+    series(ask, 'tiebeam_devices{state="off"} == 4')
+    visit(page, "")
+    problems = page.locator("main .notice.bad")
+    expect(problems).to_contain_text(["the feed oncall is stuck", "4 of 12 devices are off"])
+    expect(problems.last.get_by_role("link")).to_have_text(OFF)
+    expect(row(page, "firmware_update")).to_contain_text(re.compile("web-03.*failed", re.S))
+    print(*page.locator("main .notice, .tile, tr:has(.error)").all_inner_texts(), sep="\n")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
+    run(demo, "schedule_add", name="nightly", cron="30 2 * * *", job="history_verify")
+    run(demo, "permit_issue", to="group:monitor", may=["device_reboot"], devices="group:web")
+    run(demo, "firmware_update", devices="group:db")
+    visit(page, "")
+    failed = row(page, "firmware_update").get_by_role("link").first.inner_text()
+    database = run(demo, "db_list")[0]
+    for name, (path, text) in {
+        "overview": ("", "4 of 12 down"),
+        "databases": ("databases", database),
+        "database": (f"databases/{database}", "db_create"),
+        "devices": ("devices", "device_reboot"),
+        "device": ("devices/web-03", "update available"),
+        "firmware": ("firmware", "update available"),
+        "jobs": ("jobs", "node-[01-03]"),
+        "job": (f"jobs/{failed}", "Retry failed"),
+        "schedules": ("schedules", "nightly"),
+        "config": ("config/app", "workers"),
+        "templates": ("templates", "motd"),
+        "history": ("history", "device_power"),
+        "permits": ("permits", "Revoke"),
+        "feeds": ("feeds", "410"),
+        "catalogue": ("start", "user_create"),
+        "form": ("start/device_power?devices=node-04&to=on", "Preview"),
+    }.items():
+        visit(page, path)
+        expect(page.locator("main")).to_contain_text(text)
+        assert not (found := findings(page, f"demo-{name}", node_modules)), found
+        print(f"{name}: no findings")
+
+
+def test_retry_failed_plans_the_failed_machine_again(page):
+    visit(page, "jobs?outcome=failed")
+    row(page, "firmware_update").get_by_role("link").first.click()
+    expect(page.locator("h1")).to_contain_text("firmware_update on web-03")
+    button(page, "Retry failed").click()
+    expect(page.get_by_label("devices", exact=True)).to_have_value("web-03")
+
+
+@contextlib.contextmanager
+def manuals_proxy(folder, addresses):
+    """nginx with the manual's configuration. Yields the public URL."""
+    host = own_address()
+    certificate(folder, host)
+    site = re.search(r"```nginx\n(upstream.*?)```", OPERATING.read_text(), re.S)[1]
+    replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
+    replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}
+    replacements |= {"/etc/nginx/tiebeam.crt": "cert.pem", "/etc/nginx/tiebeam.key": "key.pem"}
+    for old, new in replacements.items():
+        site = site.replace(old, new)
+    temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
+    main = f"daemon off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {site} }}"
+    (folder / "nginx.conf").write_text(main)
+    argv = [need("nginx"), "-p", folder, "-c", folder / "nginx.conf", "-e", "stderr"]
+    with serving(argv, folder / "nginx.log", (host, 8443)):
+        yield f"https://{host}:8443/tiebeam"
+
+
+def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, tmp_path):
+    with manuals_proxy(tmp_path, addresses) as public, Receiver() as chat:
+        refused = profile.context.new_page().goto(f"{public}/console/")
+        assert refused.status == 403 and "console.public_url" in refused.text()
+        run(demo, "general_settings", changes={"console": {"public_url": public}})
+        run(demo, "feed_set", name="chat", to=chat.url, what={"names": ["device_power"]})
+        page = open_console(profile, demo, f"{public}/")
+        requested = set()
+        page.on("request", lambda request: requested.add(urlsplit(request.url).path))
+        button(page, "Devices").first.click()
+        button(page, "node-01").click()
+        expect(page.locator("h1")).to_have_text("node-01 off")
+        button(page, "Power on").click()
+        button(page, "Preview").click()
+        button(page, "Start").click()
+        job = shown_job(page, "ok")
+        link = chat.about(job)["data"]["url"]
+        assert link == f"{public}/console/jobs/{job}"
+        page.goto(link)
+        expect(page.locator("h1")).to_contain_text("device_power on node-01")
+        assert all(path.startswith("/tiebeam/console/") for path in requested), requested
+        print(f"the message links to {link}, which shows: {page.locator('h1').inner_text()}")
+        page.close()

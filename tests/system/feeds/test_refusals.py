@@ -1,0 +1,67 @@
+"""A receiver that refuses a message, or asks for a pause."""
+
+import pytest
+import tiebeam
+
+from lab.cluster import wait_for
+from lab.receiver import PATH
+
+CHANGES = {"names": ["config_set"]}
+
+
+def problems(cluster):
+    return " ".join(cluster.output("cluster_info")["health"]["problems"])
+
+
+def test_410_pauses_the_feed_until_feed_set(cluster, feed, receiver, change):
+    receiver.status = 410
+    feed(to=receiver.url, what=CHANGES)
+    jobs = [change(), change()]
+    wait_for("the problem", lambda: "the feed ops is stuck" in problems(cluster))
+    assert "paused" in problems(cluster)
+    receiver.status = 200
+    assert cluster.exec("feed_set", name="ops").check().revision is None
+    receiver.about(jobs[-1])
+    assert receiver.jobs() == jobs
+    assert [post.status for post in receiver.posts] == [410, 200, 200]
+    wait_for("its end", lambda: not problems(cluster))
+
+
+def test_a_refused_message_is_a_problem_until_somebody_skips_it(cluster, feed, receiver, change):
+    receiver.status, receiver.body = 400, f"invalid_payload at {PATH}".encode()
+    feed(to=receiver.url, what=CHANGES)
+    change()
+    later = change()
+    problem = wait_for("the problem", lambda: problems(cluster))
+    refused = receiver.posts[0].message["id"]
+    assert "400 Bad Request: invalid_payload" in problem and f"skip: {refused}`" in problem
+    assert "of-the-hook" not in problem
+    with pytest.raises(tiebeam.InvalidParameter):
+        feed(skip=10**9)
+    feed(skip=refused)
+    wait_for("the next one", lambda: receiver.posts[-1].message["id"] != refused)
+    receiver.status = 200
+    receiver.about(later)
+    assert receiver.jobs() == [later]
+
+
+def test_a_problem_does_not_quote_an_echoed_message(cluster, feed, receiver, change):
+    receiver.status, receiver.body = 422, b"cannot parse: salary of bob"
+    feed(to=receiver.url, what=CHANGES)
+    change(reason="salary of bob")
+    problem = wait_for("the problem", lambda: problems(cluster))
+    assert "422" in problem and "salary" not in problem
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_retry_after_sets_the_pause(cluster, feed, receiver, change, status):
+    receiver.status, receiver.headers = status, {"Retry-After": "900"}
+    feed(to=receiver.url, what=CHANGES)
+    job = change()
+    error = wait_for("an error", lambda: cluster.output("feed_list")[0]["error"])
+    assert "a pause of 900 s" in error
+    assert not problems(cluster)
+    receiver.status = 200
+    feed()
+    receiver.about(job)
+    assert [post.status for post in receiver.posts] == [status, 200]
