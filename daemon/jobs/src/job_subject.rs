@@ -127,11 +127,18 @@ fn changed_devices(change: &Change) -> Vec<String> {
 fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> {
     let narrow = |change: &Change| match &path_param {
         Some(path) if path.starts_with(&format!("{}/", change.path)) => path.clone(),
-        _ => change.path.clone(),
+        _ => only_entry_of_section(change).unwrap_or_else(|| change.path.clone()),
     };
     let changes = record.change.iter().filter(|change| changed_devices(change).is_empty());
     let paths = Vec::from_iter(changes.take(PATHS_MAX).map(narrow));
     if paths.is_empty() { Vec::from_iter(path_param) } else { paths }
+}
+
+/// The first entry of a section creates the section, so its change has the section's path.
+fn only_entry_of_section(change: &Change) -> Option<String> {
+    let entries = change.value.as_ref().filter(|_| !change.path.contains('/'))?.as_object()?;
+    let name = entries.keys().next().filter(|_| entries.len() == 1)?;
+    Some(tiebeam_core::config_path::path(&[&change.path, name]).as_str().to_owned())
 }
 
 /// Whether the job is a `firmware_update` that made a plan, and updated nothing.
@@ -210,6 +217,7 @@ mod tests {
             ("config_set", json!({"path": "app/refused"}), json!({}), "app/refused", 0),
             ("config_merge", json!({"path": "app"}), added("app/web"), "app/web", 0),
             ("db_stop", json!({"db_name": "shop"}), added("databases/shop/x"), "shop", 0),
+            ("feed_set", json!({"name": "a"}), added("feeds"), "feeds/a", 0),
             ("template_apply", json!({"name": "motd"}), json!({}), "motd", 0),
         ] {
             let found = subject(name, parameters, more);

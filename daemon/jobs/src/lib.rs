@@ -32,6 +32,7 @@ pub mod job_context;
 mod job_definition;
 mod job_execution;
 pub mod job_subject;
+mod job_summary;
 mod jobs;
 mod node_batches;
 mod node_selector;

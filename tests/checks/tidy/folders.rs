@@ -36,6 +36,7 @@ const SHARED_BY_JOBS: [&str; 16] = [
     "job_context",
     "job_definition",
     "job_subject",
+    "job_summary",
     "node_batches",
     "node_selector",
     "path_permits",

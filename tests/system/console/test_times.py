@@ -46,7 +46,7 @@ return { "the probe": arrived() - began, "1,000 rows": shown - arrived(), sortin
 """
 OVERVIEW = """
 navigate("/console/");
-const hasAll = () => ["Devices", "Feeds"].every((title) => $(".tiles")?.textContent.includes(title));
+const hasAll = () => ["Devices", "Feeds"].every((one) => $(".tiles")?.textContent.includes(one));
 return { "the overview": (await drawn(hasAll)) - began };
 """
 CHANGE = """

@@ -23,7 +23,7 @@ OFF = ["node-01", "node-02", "node-03", "node-04"]
 OPERATING = Path(__file__).parents[3] / "daemon/docs/operating.md"
 
 
-def run(demo, job, **params):
+def run(demo, job, /, **params):
     status, output = demo.run(f"tiebeam exec -j -c {job} -A '{json.dumps(params)}' 2>errors | cat")
     assert status == 0, output
     return json.loads(output or "null")
@@ -95,6 +95,8 @@ def test_the_overview_names_each_trouble(page, ask):
     expect(problems).to_contain_text(["the feed oncall is stuck", "4 of 12 devices are off"])
     expect(problems.last.get_by_role("link")).to_have_text(OFF)
     expect(row(page, "firmware_update")).to_contain_text(re.compile("web-03.*failed", re.S))
+    expect(page.locator(".tile").first).to_have_text("Nodes 3 ok")
+    expect(page.locator("main")).not_to_contain_text('{"')
     print(*page.locator("main .notice, .tile, tr:has(.error)").all_inner_texts(), sep="\n")
 
 

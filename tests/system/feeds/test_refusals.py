@@ -13,12 +13,16 @@ def problems(cluster):
     return " ".join(cluster.output("cluster_info")["health"]["problems"])
 
 
+def problem_with(cluster, word):
+    """The problem of an earlier test's feed may stand for a moment, so a word is awaited."""
+    return wait_for(word, lambda: word in (text := problems(cluster)) and text)
+
+
 def test_410_pauses_the_feed_until_feed_set(cluster, feed, receiver, change):
     receiver.status = 410
     feed(to=receiver.url, what=CHANGES)
     jobs = [change(), change()]
-    wait_for("the problem", lambda: "the feed ops is stuck" in problems(cluster))
-    assert "paused" in problems(cluster)
+    assert "the feed ops is stuck" in problem_with(cluster, "paused")
     receiver.status = 200
     assert cluster.exec("feed_set", name="ops").check().revision is None
     receiver.about(jobs[-1])
@@ -32,7 +36,7 @@ def test_a_refused_message_is_a_problem_until_somebody_skips_it(cluster, feed, r
     feed(to=receiver.url, what=CHANGES)
     change()
     later = change()
-    problem = wait_for("the problem", lambda: problems(cluster))
+    problem = problem_with(cluster, "400")
     refused = receiver.posts[0].message["id"]
     assert "400 Bad Request: invalid_payload" in problem and f"skip: {refused}`" in problem
     assert "of-the-hook" not in problem
@@ -49,8 +53,7 @@ def test_a_problem_does_not_quote_an_echoed_message(cluster, feed, receiver, cha
     receiver.status, receiver.body = 422, b"cannot parse: salary of bob"
     feed(to=receiver.url, what=CHANGES)
     change(reason="salary of bob")
-    problem = wait_for("the problem", lambda: problems(cluster))
-    assert "422" in problem and "salary" not in problem
+    assert "salary" not in problem_with(cluster, "422")
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -58,8 +61,7 @@ def test_retry_after_sets_the_pause(cluster, feed, receiver, change, status):
     receiver.status, receiver.headers = status, {"Retry-After": "900"}
     feed(to=receiver.url, what=CHANGES)
     job = change()
-    error = wait_for("an error", lambda: cluster.output("feed_list")[0]["error"])
-    assert "a pause of 900 s" in error
+    wait_for("the error", lambda: "a pause of 900 s" in str(cluster.output("feed_list")))
     assert not problems(cluster)
     receiver.status = 200
     feed()

@@ -46,7 +46,7 @@ fn describe_end(result: &Value, screen: &OutputSettings) -> String {
     let mut parts = vec![screen.colourize(&word, colour_for_status(&word))];
     parts.extend(match result["status"].as_i64() {
         Some(status @ 1..) => Some(format!("exit status {status}")),
-        Some(signal @ ..0) => Some(format!("signal {}", signal.unsigned_abs())),
+        Some(signal @ ..=-1) => Some(format!("signal {}", signal.unsigned_abs())),
         _ => None,
     });
     let remarks = ["evidence", "error"].into_iter().filter_map(|key| result[key].as_str());

@@ -140,7 +140,7 @@ export function config({ rest: path, query }) {
       html`<h1>${crumbs}</h1>
         ${content}`,
     async load() {
-      const params = { path: path || undefined, limit: 20, values: true };
+      const params = { path: path || undefined, limit: 20, details: true };
       const log = await readOrThrow("config_log", params);
       if (log[0]?.revision === revision) return 20_000;
       const [value, blame, setDenial, rollbackDenial] = await Promise.all([

@@ -71,7 +71,7 @@ export function device({ rest: name, draw, refresh }) {
       ${row?.held ? notice("doubtful", row.held) : null}
       ${row?.why ? notice(row.state === "up" ? "doubtful" : "bad", row.why) : null}
       ${status.error ? notice("bad", status.error.message) : null}
-      <div class="columns">
+      <div class="pair">
         ${card("Checks", row ? checkList(status.value) : html`<p class="dim">Probing …</p>`)}
         ${card("Fields", fieldList(entry))}
       </div>

@@ -40,7 +40,7 @@ const planTable = (all, denial) =>
     [
       { head: "Plan", cell: (row) => jobLink(row.job) },
       { head: "For", cell: ({ parameters }) => String(parameters.devices ?? parameters.snapshot) },
-      { head: "Summary", cell: (row) => row.result.result_output.summary },
+      { head: "Summary", cell: (row) => row.result.result_output.summary, wide: true },
       { head: "By", cell: (row) => row.user, wide: true },
       { head: withZone("Created"), cell: (row) => time(row.stages.finished), wide: true },
       {
@@ -66,7 +66,6 @@ function imageTable(images) {
       cell: (row) => escapeInvisible(row.fits?.models?.join(", ") ?? ""),
       wide: true,
     },
-    { head: "Tags", cell: (row) => row.tags?.join(", "), wide: true },
   ];
   return [
     table(columns, rows.slice(0, IMAGES_SHOWN), "No images."),

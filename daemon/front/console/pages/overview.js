@@ -155,7 +155,7 @@ class Overview {
       readIfAllowed("cluster_info"),
       readIfAllowed("node_list"),
       readIfAllowed("node_state"),
-      readIfAllowed("config_log", { limit: 8, values: true, bookkeeping: false }),
+      readIfAllowed("config_log", { limit: 8, details: true, bookkeeping: false }),
       call("job_history", [{ ...TOP_LEVEL_JOBS, details: true, limit: 1 }]),
     ]);
     const live = records.filter((/** @type {any} */ job) => !job.outcome);
@@ -185,7 +185,8 @@ class Overview {
 
   tiles() {
     const { databases, templates, schedules, feeds, failedJobs } = this.areas.value ?? {};
-    const nodeStates = this.current.states && Object.values(this.current.states);
+    const { nodes, states } = this.current;
+    const nodeStates = nodes && states && Object.keys(nodes).map((id) => states[id]);
     /** @param {any} row */
     const isRolloutBad = (row) => hasFailedLastTime(row) || Object.keys(row.drift).length;
     const areas = [

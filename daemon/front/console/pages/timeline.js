@@ -25,6 +25,7 @@ const ACCESS_PHRASES = {
 
 /** Says who did what. The row's text continues the sentence. @param {any} row */
 function sentence(row) {
+  if (row.what === "problem") return html`${row.who} <strong>reported a problem</strong>`;
   if (row.kind === "event") return html`${row.who}: <strong>${row.what}</strong>`;
   if (row.kind === "access")
     return html`${row.who} <strong>${ACCESS_PHRASES[row.what] ?? row.what}</strong>`;
@@ -48,7 +49,7 @@ export const TIMELINE_COLUMNS = [
     cell: (row) =>
       html`<span class="narrow">${outcomeBadge(row)}</span> ${sentence(row)}
         ${row.count ? html`<small>${row.count} times</small>` : null}
-        <small>${row.whole ? null : escapeInvisible(row.reason ?? "")}</small>
+        ${row.reason && !row.whole ? html`<small>“${escapeInvisible(row.reason)}”</small>` : null}
         <div class="told dim">${localizeTimes(row.summary ?? row.text ?? "")}</div>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },

@@ -25,7 +25,8 @@ const hasUpdate = (row) => row.compared === "newer";
 
 /** @param {any} row */
 function comparison(row) {
-  if (hasUpdate(row)) return badge("update available", "doubtful");
+  if (hasUpdate(row))
+    return html`<span class="wraps">${badge("update available", "doubtful")}</span>`;
   if (row.compared === "same") return badge("up to date", "good");
   const text = row.why ?? `the newest image is ${row.compared}`;
   return html`<small>${escapeInvisible(text)}</small>`;
@@ -41,7 +42,7 @@ export function firmwareTable(rows, denial, hasDevices) {
     { head: "Devices", cell: (row) => html`<span class="told">${hostList(row.devices)}</span>` },
     {
       head: "Target",
-      cell: (row) => html`<span class="told">${escapeInvisible(row.target)}</span>`,
+      cell: (row) => escapeInvisible(row.target),
     },
     { head: "Runs", cell: (row) => escapeInvisible(row.runs ?? ""), wide: hasDevices },
     { head: "Newest", cell: (row) => escapeInvisible(row.newest ?? ""), wide: true },

@@ -110,7 +110,7 @@ const duration = ({ submitted, ended, stage }) =>
 /** @param {any} job */
 const name = (job) =>
   html`${job.name} <small>${job.mode === "dry_run" ? "preview" : null}</small>
-    <span class="narrow">${target(job)}</span>
+    <div class="narrow told">${target(job)}</div>
     ${job.more > 0 ? html`<small>(${job.more} more child jobs)</small>` : null}
     <div class="dim">
       ${progress(job.progress) ?? (job.depth || job.whole ? null : escapeInvisible(job.reason ?? ""))}

@@ -111,7 +111,7 @@ export const LOG_COLUMNS = [
   {
     head: "Change",
     cell: (row) =>
-      html`<code>${escapeInvisible(row.summary)}</code>
+      html`<span class="told">${escapeInvisible(row.summary)}</span>
         <div class="dim">${REVERT_LABELS[row.name]} ${escapeInvisible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },

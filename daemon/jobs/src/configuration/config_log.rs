@@ -50,6 +50,11 @@ pub(crate) static JOB: Job = Job {
             Param::optional("before", ParamType::Int, "list only revisions before this one")
                 .with_minimum(1),
             Param::optional(
+                "details",
+                ParamType::Bool,
+                "like `values`, but maps are named and not quoted as JSON (default: false)",
+            ),
+            Param::optional(
                 "bookkeeping",
                 ParamType::Bool,
                 "also list changes that only track a job's work, such as its holds (default: true)",
@@ -110,6 +115,11 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         ConfigLogSinceBound::Time(first) => query.since = Some(first),
     }
     let is_holder = permitted_paths(run, "config_log").is_some();
+    let summarize = match (run.bool_param("details", false), run.bool_param("values", false)) {
+        (true, _) => crate::job_summary::describe_changes,
+        (false, true) => rows::changes,
+        (false, false) => summarize_changes,
+    };
     let lists_bookkeeping = run.bool_param("bookkeeping", true);
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
@@ -120,7 +130,7 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         if let Some(record) = record.and_then(visible) {
             let revision = record.result.result_revision.unwrap_or(0);
             if since.includes(revision, record.stages.finished) {
-                lines.push(revision_list_entry(revision, &record, run.bool_param("values", false)));
+                lines.push(revision_list_entry(revision, &record, summarize(&record.change)));
             }
         }
         if lines.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -148,7 +158,7 @@ fn restrict_record_to_path(mut record: JobRecord, at: &ConfigPath) -> Option<Job
     (!record.change.is_empty()).then_some(record)
 }
 
-fn revision_list_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
+fn revision_list_entry(revision: u64, record: &JobRecord, summary: String) -> Value {
     json!({
         "revision": revision,
         "time": record.stages.finished,
@@ -156,10 +166,7 @@ fn revision_list_entry(revision: u64, record: &JobRecord, has_values: bool) -> V
         "job": record.job,
         "name": record.name,
         "reason": record.reason,
-        "summary": match has_values {
-            true => rows::changes(&record.change),
-            false => summarize_changes(&record.change),
-        },
+        "summary": summary,
     })
 }
 

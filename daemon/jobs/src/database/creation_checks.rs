@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_databases::database_config::{self, DataVolumeConfig, DatabaseConfig, INSTANCES_MAX};
+use tiebeam_databases::database_config::{self, DataVolumeConfig, DatabaseConfig};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::volume_node_requests::VERSION_MIN;
 use tiebeam_proto::RpcError;

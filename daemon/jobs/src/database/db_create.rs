@@ -11,7 +11,7 @@ use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
-    DatabasePasswords, ResolvedDatabase, directories_lock_path,
+    DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
 };
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
                 "the active nodes, then the reserves; the first node is the first primary",
             ),
             Param::mandatory("num_active_nodes", ParamType::Int, "the number of instances, 1 to 5")
-                .with_range(1, tiebeam_databases::database_config::INSTANCES_MAX as i64),
+                .with_range(1, INSTANCES_MAX as i64),
             Param::mandatory(
                 "mem_size",
                 ParamType::IntOrLine,

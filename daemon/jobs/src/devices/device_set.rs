@@ -5,6 +5,7 @@ use super::shared_params::{self, DEVICES};
 use crate::Job;
 use serde_json::Value;
 use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::device_action::PAST_ACTS_MAX;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
@@ -91,7 +92,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Int,
                 "restarts allowed within 24 hours, at most 8 (default: 2)",
             )
-            .with_range(0, tiebeam_core::device_action::PAST_ACTS_MAX as i64),
+            .with_range(0, PAST_ACTS_MAX as i64),
             Param::optional("ladder", ParamType::Lines, "the escalation steps for device_reboot"),
             Param::optional(
                 "outlets",

@@ -37,7 +37,7 @@ fn add_device_gauges(state: &State, probed: &ProbedDeviceStates, gauges: &mut La
         let count = probed.values().filter(|own| *own == word).count();
         gauges.set("devices", "Devices by state", &[("state", word)], count as u64);
     }
-    for (device, word) in probed.iter().filter(|(_, word)| DOWN_STATES.contains(&word.as_str())) {
+    for (device, _) in probed.iter().filter(|(_, word)| DOWN_STATES.contains(&word.as_str())) {
         let is_expected = DeviceHold::for_device(&state.config, device).is_some()
             || state.locks_held.conflicts_with_any(&[device_action_lock(device)]);
         if !is_expected {

@@ -54,17 +54,23 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         running.retain(|name, _| {
             section.is_some() && state.config.get_by_segments(&[SECTION, name]).is_some()
         });
-        for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
-            let NotificationFeedWorker { sent, task } =
-                running.entry(name.to_string()).or_default();
+        let feeds = section.into_iter().flat_map(|all| all.iter());
+        let feeds = Vec::from_iter(feeds.map(|(name, entry)| (name.to_string(), entry.revision())));
+        for (name, current) in feeds {
+            let NotificationFeedWorker { sent, task } = running.entry(name.clone()).or_default();
             // Restart a sender whose feed has changed or whose task has ended. Senders format user
             // input, so a panic in one must not stop the whole node.
-            task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
+            let outdated =
+                task.take_if(|(revision, work)| *revision != current || work.is_finished());
+            if let Some((_, work)) = outdated {
+                // The old sender removes the feed's error when it ends, so it must end first.
+                work.abort();
+                let _ = work.await;
+            }
             if task.is_none() {
-                sent.fetch_max(state.feed_cursor(name), Relaxed);
-                let work =
-                    tokio::spawn(run_feed_sender(engine.clone(), name.to_string(), sent.clone()));
-                *task = Some((entry.revision(), AbortOnDropHandle::new(work)));
+                sent.fetch_max(state.feed_cursor(&name), Relaxed);
+                let work = tokio::spawn(run_feed_sender(engine.clone(), name, sent.clone()));
+                *task = Some((current, AbortOnDropHandle::new(work)));
             }
         }
         if cursor_saved_at.elapsed() >= CURSOR_EVERY {

@@ -4,7 +4,7 @@ use super::{METHODS, RpcMethodDeclaration};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job_call_validation::{JobCallOptions, check_params};
 use tiebeam_jobs::Job;
 
 /// The document has the schema of each job's parameters as `components.schemas.JOB`.
@@ -13,7 +13,10 @@ pub fn build_openrpc_document(state: &State) -> Value {
     let schemas = jobs.iter().map(|Job { declaration, .. }| {
         let mut schema = declaration.params_json_schema();
         schema["title"] = json!(declaration.summary);
-        schema["examples"] = json!(declaration.example_values());
+        // The help's examples use short forms, such as one string for a list. The schemas do not.
+        let examples = declaration.example_values().into_iter();
+        let full_form = |example: Value| check_params(declaration, example.as_object()?).ok();
+        schema["examples"] = Value::from_iter(examples.filter_map(full_form));
         (declaration.name.to_owned(), schema)
     });
     let job_names = Vec::from_iter(jobs.iter().map(|job| job.declaration.name));
