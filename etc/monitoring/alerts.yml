@@ -270,7 +270,7 @@ groups:
       - alert: TiebeamFirmwareUpdateFailed
         expr: >-
           max by (job) (increase(tiebeam_firmware_updates_failed_total[1h])) > 0
-          unless on (job) tiebeam_firmware_failed
+          unless on (job) max_over_time(tiebeam_firmware_failed[1h])
         labels: {severity: warning}
         annotations:
           summary: An update failed before it wrote. Run tiebeam history --name firmware_update.

@@ -90,5 +90,3 @@ pub const CHANGES_SCANNED_MAX: usize = 2_000_000;
 pub const PROBE_MAX_AGE_S_MAX: i64 = 3600;
 /// The longest timeout of `device_status` in seconds. Clients wait only a minute for a response.
 pub const PROBE_TIMEOUT_S_MAX: i64 = 55;
-/// The form of a job's id, as a regular expression for JSON Schemas.
-pub const JOB_ID_PATTERN: &str = r"^[1-9][0-9]*\.[1-9][0-9]*$";

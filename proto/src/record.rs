@@ -13,6 +13,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The form of a job's id, as a regular expression for JSON Schemas.
+pub const JOB_ID_PATTERN: &str = r"^[1-9][0-9]*\.[1-9][0-9]*$";
+
 /// The `format` that this version writes.
 pub const FORMAT: u32 = 1;
 

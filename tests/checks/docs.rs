@@ -246,6 +246,8 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("PERMITS_BYTES_MAX", format_bytes(limits::PERMITS_BYTES_MAX)),
         ("RECORDS_READ_MAX", limits::RECORDS_READ_MAX.to_string()),
         ("CHANGES_SCANNED_MAX", limits::CHANGES_SCANNED_MAX.to_string()),
+        ("PROBE_MAX_AGE_S_MAX", limits::PROBE_MAX_AGE_S_MAX.to_string()),
+        ("PROBE_TIMEOUT_S_MAX", limits::PROBE_TIMEOUT_S_MAX.to_string()),
         ("CONFIG_LIMITS", format!("{}, {}, {depth}", format_bytes(value), format_bytes(tree))),
     ])
 }

@@ -164,7 +164,7 @@ fn follow_shows_a_progress_bar_and_erases_it_at_the_end() {
             "{:?}",
             rendered.lines
         );
-        assert_eq!(rendered.lines[6], "\"11\":", "the output follows, and no bar is left");
+        assert_eq!(rendered.lines[6], "n11: ok", "the output follows, and no bar is left");
         assert_eq!(rendered.lines.last().map(String::as_str), Some(""));
     }
 }

@@ -79,9 +79,8 @@ pub struct DatabaseFailoverState {
     /// Whether the primary may accept writes. It is set once the synchronous standbys of this epoch
     /// are confirmed to have every commit.
     pub writable: bool,
-    /// Identifies the current lineage of the database's data, usually by the raft log index at
-    /// which it began. A reset or a forced election starts a new lineage, and makes the data of
-    /// older lineages obsolete.
+    /// The generation of the database's data. It rises at each reset and each forced election, to
+    /// the raft log index of that event or higher. Data of an older generation is obsolete.
     pub base: u64,
     /// The job that last created an empty data directory.
     pub seed: String,

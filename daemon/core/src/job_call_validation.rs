@@ -10,8 +10,9 @@ use crate::job_declaration::{AllowedParamValues, JobDeclaration, Param, ParamTyp
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
-use tiebeam_proto::limits::{JOB_ID_PATTERN, NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
+use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
 use tiebeam_proto::nearest::nearest;
+use tiebeam_proto::record::JOB_ID_PATTERN;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
@@ -83,7 +84,9 @@ impl JobCallOptions {
             "params": {"type": "object"},
             "dry_run": {"type": "boolean"},
             "volatile": {"type": "boolean"},
-            "request_id": {"type": "string", "pattern": "^\\S+$", "maxLength": REQUEST_ID_CHARS_MAX},
+            "request_id": {
+                "type": "string", "pattern": "^\\S+$", "maxLength": REQUEST_ID_CHARS_MAX,
+            },
             "wait_s": seconds,
             "reason": {"type": "string", "maxLength": REASON_BYTES_MAX},
             "deadline_s": period,

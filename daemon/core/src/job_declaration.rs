@@ -8,7 +8,7 @@ use crate::job_targets::JobTargets;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
-use tiebeam_proto::limits::JOB_ID_PATTERN;
+use tiebeam_proto::record::JOB_ID_PATTERN;
 use tiebeam_proto::{Kind, RpcError};
 
 /// A job's validated parameters. Every key is declared, and every value has its declared type.

@@ -2,9 +2,9 @@
 //! share it.
 //!
 //! An instance is one PostgreSQL server of a database. Each node derives an
-//! [`agent_protocol::PostgresInstanceSpec`] from State and the [`database_config`], and sends it to the
-//! instance's agent. The agent follows [`agent_rules`] and responds with a status. On the master,
-//! [`failover_controller`] turns these statuses into the steps of
+//! [`agent_protocol::PostgresInstanceSpec`] from State and the [`database_config`], and sends it to
+//! the instance's agent. The agent follows [`agent_rules`] and responds with a status. On the
+//! master, [`failover_controller`] turns these statuses into the steps of
 //! [`tiebeam_core::database_failover`], and [`database_health`] evaluates them for users.
 
 pub mod agent_protocol;

@@ -253,7 +253,10 @@ fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckRe
     }
     row.insert("device".to_owned(), json!(device.target.name));
     row.extend((!why.is_empty()).then(|| ("why".to_owned(), json!(why.join("; ")))));
-    row.extend(device.entry.held.as_ref().map(|hold| ("held".to_owned(), json!(hold.to_string()))));
+    if let Some(hold) = &device.entry.held {
+        // A site's check may have this name, and keeps its column.
+        row.entry("held").or_insert_with(|| json!(hold.to_string()));
+    }
     row.extend((bad > 0).then(|| ("bad".to_owned(), json!(bad))));
     Value::Object(row)
 }

@@ -44,8 +44,9 @@ impl ServerShutdownSignals {
         self.close.child_token()
     }
 
-    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::new_listener_close_token`]
-    /// is cancelled. The returned token is cancelled when the task has ended.
+    /// Spawns a listener task, which must exit when its
+    /// [`ServerShutdownSignals::new_listener_close_token`] is cancelled. The returned token is
+    /// cancelled when the task has ended.
     pub fn spawn_stoppable_listener<F>(&self, work: F) -> CancellationToken
     where
         F: Future<Output = ()> + Send + 'static,

@@ -286,6 +286,20 @@ pub(super) fn redirect_to_master(
     }
 }
 
+fn extract_rpc_credentials(
+    connection: &HttpConnection,
+    parts: &Parts,
+    endpoint: RoutedHttpEndpoint,
+) -> UnverifiedCredentials {
+    match endpoint {
+        RoutedHttpEndpoint::ConsoleRpc => web_console::extract_session_credentials(
+            &parts.headers,
+            connection.shared.service.as_ref(),
+        ),
+        _ => extract_credentials(&parts.headers, &connection.peer),
+    }
+}
+
 async fn handle_rpc(
     connection: &Arc<HttpConnection>,
     mut parts: Parts,
@@ -296,13 +310,7 @@ async fn handle_rpc(
         return drain_and_respond(&parts, body, http_response::unsupported_encoding(encoding))
             .await;
     }
-    let claim = match endpoint {
-        RoutedHttpEndpoint::ConsoleRpc => web_console::extract_session_credentials(
-            &parts.headers,
-            connection.shared.service.as_ref(),
-        ),
-        _ => extract_credentials(&parts.headers, &connection.peer),
-    };
+    let claim = extract_rpc_credentials(connection, &parts, endpoint);
     let max = match claim {
         UnverifiedCredentials::Malformed => {
             return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;

@@ -134,8 +134,12 @@ impl RequestContext {
     }
 
     async fn call_single(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+        let open_calls = &self.shared.admission.open_calls;
+        open_calls.check_user_limit(self.user_name())?;
         if let Some(answer) = self.call_builtin(method, &params) {
-            return answer;
+            let answer = answer?;
+            self.charge_answer(weight(&answer));
+            return Ok(answer);
         }
         if self.shared.service.method_placement(method) == RpcMethodPlacement::Unknown {
             return Err(unknown_method_error(method));
@@ -146,8 +150,6 @@ impl RequestContext {
             source: self.source,
             stop: self.stop.clone(),
         };
-        let open_calls = &self.shared.admission.open_calls;
-        open_calls.check_user_limit(self.user_name())?;
         let bytes = match &params {
             Params::Positional(list) => list.iter().map(weight).sum(),
             Params::Named(members) => weight_of_members(members),
@@ -163,10 +165,14 @@ impl RequestContext {
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
             open_calls.check_user_limit(self.user_name())?;
         }
-        if let Some(charge) = open_calls.track_bytes(self.user_name(), bytes) {
-            self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
-        }
+        self.charge_answer(bytes);
         Ok(answer)
+    }
+
+    /// Counts one call's result against the user's memory limit until the response is serialized.
+    fn charge_answer(&self, bytes: usize) {
+        let charge = self.shared.admission.open_calls.track_bytes(self.user_name(), bytes);
+        self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).extend(charge);
     }
 
     fn user_name(&self) -> &str {

@@ -61,7 +61,7 @@ impl ProcessTree {
     /// Creates a tree from a cgroup alone, to find the processes that a vanished shim left behind.
     pub fn from_cgroup(cgroup: Option<PathBuf>) -> ProcessTree {
         // `reaper` is the pid whose descendants belong to the tree. The value 0 disables the search
-        // for descendants, because only the kernel's own processes descend from pid 0.
+        // for descendants.
         ProcessTree { cgroup, reaper: 0 }
     }
 

@@ -76,7 +76,8 @@
 //! send `ConfApplied` before the `Applied` that covers it.
 //!
 //! Make a snapshot durable before sending `SnapshotTaken`. Compact the log only after that, and no
-//! further than [`compaction::RaftLogCompactionPlanner`] and [`snapshot::oldest_retained_index`] allow.
+//! further than [`compaction::RaftLogCompactionPlanner`] and [`snapshot::oldest_retained_index`]
+//! allow.
 //!
 //! Submit proposals only while [`RaftNode::accepts_proposals`] is true. Proposals that arrive in
 //! between form the next round.

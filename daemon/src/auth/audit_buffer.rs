@@ -224,7 +224,7 @@ impl AuditBuffer {
         self.take_records(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
     }
 
-    /// Takes all records, including those whose window is still open. Called at shutdown.
+    /// Takes all records at shutdown, including those that are still counting repeated events.
     pub fn drain_all(&mut self) -> Vec<AuditRecord> {
         self.take_records(|_| true, true)
     }

@@ -136,6 +136,11 @@ fn stop_wal_archiving(
     archive: &WalArchiveConfig,
 ) -> impl Future<Output = ()> + use<> {
     let ended = Some(engine.proposer.wall_now().to_rfc3339());
+    let reason = if database.lacks_archive_volume {
+        format!("the archive volume {} no longer exists", archive.volume)
+    } else {
+        format!("more WAL than wal_keep_size waits for {}", archive.volume)
+    };
     let job = ControllerJobRequest {
         name: "db_set",
         params: json!({
@@ -144,7 +149,7 @@ fn stop_wal_archiving(
             "expect": {"archive": archive},
             "set": {"archive": WalArchiveConfig { ended, ..archive.clone() }},
         }),
-        reason: format!("more WAL than wal_keep_size waits for {}", archive.volume),
+        reason,
         problem: None,
     };
     controller_job_runner::repeat_job_until_aborted(engine.clone(), job)

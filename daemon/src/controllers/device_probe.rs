@@ -4,7 +4,7 @@
 //! probe process's cache, from which the console's overview is served.
 
 use crate::engine::Engine;
-use crate::engine::device_states::ProbedDeviceStates;
+use crate::engine::device_states::{ProbedDeviceState, ProbedDeviceStates, is_in_maintenance};
 use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use crate::pipeline::job_function_runner::run_job_function;
 use serde_json::{Value, json};
@@ -41,15 +41,19 @@ async fn probe_all_devices(engine: &Arc<Engine>) -> Option<ProbedDeviceStates> {
         ("max_age_s".to_owned(), json!(0)),
     ]);
     let context = JobNonceAndLiveJob { nonce: String::new(), live: None };
-    let state = engine.applied.state();
-    let plan = run_job_function(engine, job, "root", &params, state, context, false).await;
+    let before = engine.applied.state();
+    let plan = run_job_function(engine, job, "root", &params, before.clone(), context, false).await;
+    let after = engine.applied.state();
     if let Some(error) = &plan.error {
         tracing::warn!(error, "the periodic probe of the devices has failed");
     }
-    // A device has no state if the probe ran out of time before it was reached.
     let state_of = |row: &Value| {
-        let state = row["state"].as_str()?;
-        Some((row["device"].as_str()?.to_owned(), state.to_owned()))
+        let device = row["device"].as_str()?;
+        let probed = ProbedDeviceState {
+            state: row["state"].as_str()?.to_owned(),
+            was_in_maintenance: [&before, &after].iter().any(|at| is_in_maintenance(at, device)),
+        };
+        Some((device.to_owned(), probed))
     };
     Some(plan.output?["rows"].as_array()?.iter().filter_map(state_of).collect())
 }

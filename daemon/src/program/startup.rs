@@ -30,7 +30,7 @@ use arc_swap::ArcSwap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
@@ -78,8 +78,8 @@ pub fn assemble_node(
     let startup = DaemonStartupBuilder { data, identity, settings };
     let (stored, host, commands) = startup.open_storage()?;
     let applied = Arc::new(AppliedStatePublisher::new(stored.recovered.snapshot_state().clone()));
-    let members = startup.connect_peers(&stored.keys, &applied)?;
-    let node = startup.start_node(stored, host, applied, members)?;
+    let (members, parts) = startup.connect_peers(&stored, &applied)?;
+    let node = startup.start_node(stored, host, applied, members, parts)?;
     let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
     tokio::spawn(task_supervisor::stop_on_panic("command-cleanup", cleanup));
     Ok(node)
@@ -97,8 +97,6 @@ struct PeerNetwork {
     peer_handler: Arc<PeerHandler>,
     tls: Arc<PeerTls>,
     end: CancellationToken,
-    role: watch::Sender<RaftLeadershipView>,
-    queue: (Sender<RaftThreadMessage>, Receiver<RaftThreadMessage>),
 }
 
 impl DaemonStartupBuilder {
@@ -118,9 +116,9 @@ impl DaemonStartupBuilder {
 
     fn connect_peers(
         &self,
-        keys: &NodeKeys,
+        stored: &NodeStorage,
         applied: &Arc<AppliedStatePublisher>,
-    ) -> Result<PeerNetwork, DaemonRunError> {
+    ) -> Result<(PeerNetwork, RaftReplicaDependencies), DaemonRunError> {
         let queue = channel();
         let (role, role_receiver) = watch::channel(RaftLeadershipView::default());
         let cluster = Arc::new(ClusterHandle::new(
@@ -133,14 +131,23 @@ impl DaemonStartupBuilder {
         ));
         let peer_handler = Arc::new(PeerHandler::new(cluster.clone(), queue.0.clone()));
         let end = CancellationToken::new();
-        let tls = Arc::new(load_peer_tls(&self.data, keys)?);
+        let tls = Arc::new(load_peer_tls(&self.data, &stored.keys)?);
         cluster.set_peers(Peers::start(
             tls.clone(),
             cluster.clone(),
             peer_handler.clone(),
             end.clone(),
         ));
-        Ok(PeerNetwork { cluster, peer_handler, tls, end, role, queue })
+        let parts = RaftReplicaDependencies {
+            applied: applied.clone(),
+            history: stored.history.handle.clone(),
+            metrics: Arc::new(NodeMetrics::default()),
+            stamp: Arc::new(ClusterClockDeltaTracker::default()),
+            outbox: Arc::new(ClusterRaftSender(cluster.clone())),
+            queue,
+            role,
+        };
+        Ok((PeerNetwork { cluster, peer_handler, tls, end }, parts))
     }
 
     fn start_node(
@@ -149,6 +156,7 @@ impl DaemonStartupBuilder {
         host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
         members: PeerNetwork,
+        parts: RaftReplicaDependencies,
     ) -> Result<RunningNodeComponents, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
@@ -157,18 +165,9 @@ impl DaemonStartupBuilder {
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
-        let metrics = Arc::new(NodeMetrics::default());
-        let raft = members.queue.0.clone();
-        let stamp = Arc::new(ClusterClockDeltaTracker::default());
-        let parts = RaftReplicaDependencies {
-            applied: applied.clone(),
-            history: history.handle.clone(),
-            metrics: metrics.clone(),
-            stamp: stamp.clone(),
-            outbox: Arc::new(ClusterRaftSender(members.cluster.clone())),
-            queue: members.queue,
-            role: members.role,
-        };
+        let metrics = parts.metrics.clone();
+        let raft = parts.queue.0.clone();
+        let stamp = parts.stamp.clone();
         let volatile =
             UnrecordedReadResultStore::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
@@ -213,15 +212,8 @@ impl DaemonStartupBuilder {
         });
         members.peer_handler.attach_engine(&engine);
         start_apply_progress_reports(&engine, jobs_waiting);
-        Ok(RunningNodeComponents {
-            engine,
-            replica,
-            history,
-            job_files,
-            raft,
-            alone,
-            peers_end: members.end,
-        })
+        let peers_end = members.end;
+        Ok(RunningNodeComponents { engine, replica, history, job_files, raft, alone, peers_end })
     }
 }
 

@@ -39,7 +39,8 @@ pub struct JobProgressTracker {
 
 #[derive(Default)]
 struct RecentJobProgress {
-    last: HashMap<String, (u8, String)>,
+    /// Each job's latest update, with the number of updates that came before it.
+    last: HashMap<String, (u64, JobProgressUpdate)>,
     updates: VecDeque<JobProgressUpdate>,
 }
 
@@ -52,10 +53,12 @@ impl JobProgressTracker {
     pub fn record_update(&self, update: JobProgressUpdate) {
         let update = JobProgressUpdate { percent: update.percent.min(100), ..update };
         let mut progress_log = self.lock_progress_log();
-        if progress_log.last.len() >= JOBS_MAX {
-            progress_log.last.clear();
+        let last = &mut progress_log.last;
+        last.insert(update.job.clone(), (self.updates_so_far(), update.clone()));
+        if last.len() > JOBS_MAX {
+            let oldest = last.values().map(|(number, _)| *number).min();
+            last.retain(|_, (number, _)| Some(*number) != oldest);
         }
-        progress_log.last.insert(update.job.clone(), (update.percent, update.text.clone()));
         if progress_log.updates.len() >= UPDATES_MAX {
             progress_log.updates.pop_front();
         }
@@ -66,7 +69,9 @@ impl JobProgressTracker {
 
     /// A job's last reported progress.
     pub fn latest_for_job(&self, job: &str) -> Option<(u8, String)> {
-        self.lock_progress_log().last.get(job).cloned()
+        let progress_log = self.lock_progress_log();
+        let (_, update) = progress_log.last.get(job)?;
+        Some((update.percent, update.text.clone()))
     }
 
     /// The number of updates so far.
@@ -118,5 +123,17 @@ mod tests {
             progress.record_update(update("11.2", 1));
         }
         assert_eq!(progress.updates_after(0).0.len(), UPDATES_MAX, "who is far behind misses some");
+    }
+
+    #[test]
+    fn only_the_job_with_the_oldest_update_is_forgotten() {
+        let progress = JobProgressTracker::default();
+        for number in 0..JOBS_MAX {
+            progress.record_update(update(&format!("11.{number}"), 1));
+        }
+        progress.record_update(update("11.0", 2));
+        progress.record_update(update("12.1", 1));
+        let is_known = |job| progress.latest_for_job(job).is_some();
+        assert_eq!(["11.0", "11.1", "11.2", "12.1"].map(is_known), [true, false, true, true]);
     }
 }

@@ -20,17 +20,17 @@ const JOBS_MAX: usize = 64;
 /// runs the program.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct ProgramFile {
+pub struct ProgramFileProperties {
     is_executable: bool,
     has_windows_line_ends: bool,
 }
 
-impl ProgramFile {
+impl ProgramFileProperties {
     /// Inspects a program file. `mode` is its Unix file mode, and `start` is its first bytes, which
     /// must include the first line.
-    pub fn new(mode: u32, start: &[u8]) -> ProgramFile {
+    pub fn new(mode: u32, start: &[u8]) -> ProgramFileProperties {
         let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        ProgramFile {
+        ProgramFileProperties {
             is_executable: mode & 0o100 != 0,
             has_windows_line_ends: first_line.starts_with(b"#!") && first_line.ends_with(b"\r"),
         }
@@ -151,7 +151,7 @@ fn check_placeholders(
 
 fn check_program(
     job: &PluginJob,
-    file: &impl Fn(&str) -> Option<ProgramFile>,
+    file: &impl Fn(&str) -> Option<ProgramFileProperties>,
 ) -> Result<(), ManifestViolation> {
     let program = job.run.first().map_or("", String::as_str);
     let is_path = !program.is_empty() && !program.contains('{') && is_safe_path(program);
@@ -206,7 +206,10 @@ fn check_job(job: &PluginJob) -> Result<(), ManifestViolation> {
 }
 
 impl PluginManifest {
-    fn check(&self, file: &impl Fn(&str) -> Option<ProgramFile>) -> Result<(), ManifestViolation> {
+    fn check(
+        &self,
+        file: &impl Fn(&str) -> Option<ProgramFileProperties>,
+    ) -> Result<(), ManifestViolation> {
         check_plugin_name(&self.name).or_else(|why| require(false, &["name"], why))?;
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
         let is_version =
@@ -237,7 +240,7 @@ impl PluginManifest {
     /// The first fault, with its line.
     pub fn parse(
         bytes: &[u8],
-        file: impl Fn(&str) -> Option<ProgramFile>,
+        file: impl Fn(&str) -> Option<ProgramFileProperties>,
     ) -> Result<PluginManifest, YamlError> {
         let top = Place { line: 1, column: 1 };
         let error = |Place { line, column }, reason| YamlError { line, column, reason };
@@ -273,9 +276,9 @@ mod tests {
 
     fn parse(text: &str) -> Result<PluginManifest, YamlError> {
         PluginManifest::parse(text.as_bytes(), |path| match path {
-            "put" => Some(ProgramFile::new(0o755, b"#!/bin/sh\n\r\n")),
-            "plain" => Some(ProgramFile::new(0o644, b"#!/bin/sh\n")),
-            "dos" => Some(ProgramFile::new(0o755, b"#!/bin/sh\r\n")),
+            "put" => Some(ProgramFileProperties::new(0o755, b"#!/bin/sh\n\r\n")),
+            "plain" => Some(ProgramFileProperties::new(0o644, b"#!/bin/sh\n")),
+            "dos" => Some(ProgramFileProperties::new(0o755, b"#!/bin/sh\r\n")),
             _ => None,
         })
     }

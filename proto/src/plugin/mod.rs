@@ -2,7 +2,7 @@
 
 mod manifest_validation;
 
-pub use manifest_validation::{ProgramFile, check_plugin_name};
+pub use manifest_validation::{ProgramFileProperties, check_plugin_name};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -2,7 +2,7 @@
 
 use super::outages::{Outage, outages};
 use super::rows::{self, shown};
-use super::{Names, Placed, Row, Seen, Tally, narrow};
+use super::{Names, Placed, Row, Seen, TimelineRowCounts, change_at_path};
 use crate::Outcome;
 use crate::record::Change;
 use crate::time::Time;
@@ -81,7 +81,7 @@ fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
 /// Counts the rows by kind, and failures by user and source.
 pub fn counts(rows: &[Row]) -> String {
     let quiet = if rows.is_empty() { NOTHING } else { NO_CHANGE };
-    Tally::from_iter(rows).sentence().unwrap_or_else(|| quiet.to_owned())
+    TimelineRowCounts::from_iter(rows).sentence().unwrap_or_else(|| quiet.to_owned())
 }
 
 /// The summary of a period that has no rows.
@@ -97,11 +97,12 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
         return vec![format!("{path} is {value} now; no change of it up to then was found.")];
     };
     let mut answer = format!("{value} since {}: {}.", last.at(), author(last));
-    if let Some(change) = last.change.iter().find_map(|change| narrow(change, path)) {
+    if let Some(change) = last.change.iter().find_map(|change| change_at_path(change, path)) {
         let old = change.old.as_ref().map_or_else(|| "nothing".to_owned(), shown);
         let old = if change.path == path { old } else { format!("{} was {old}", change.path) };
-        let wrote_it =
-            |one: &&&Seen| one.change.iter().any(|earlier| narrow(earlier, &change.path).is_some());
+        let wrote_it = |one: &&&Seen| {
+            one.change.iter().any(|earlier| change_at_path(earlier, &change.path).is_some())
+        };
         let by = made.iter().skip(1).find(wrote_it).map(|one| format!(": {}", author(one)));
         answer.push_str(&format!(" Before that {old}{}.", by.unwrap_or_default()));
     }
@@ -170,7 +171,10 @@ fn jobs_running_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item
 
 /// Summarises a user's jobs and denials.
 pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
-    vec![Tally::from_iter(rows.iter().filter(|row| row.who == user)).sentence_about(user)]
+    vec![
+        TimelineRowCounts::from_iter(rows.iter().filter(|row| row.who == user))
+            .sentence_about(user),
+    ]
 }
 
 /// The context for explaining a failed job: its last success and the changes since.

@@ -13,10 +13,10 @@ mod record_view;
 mod row_counts;
 pub mod rows;
 
-pub use change_formatting::{narrow, narrowed};
+pub use change_formatting::{change_at_path, changes_at_path};
 pub use order::{Placed, in_order};
 pub use record_view::Seen;
-pub use row_counts::Tally;
+pub use row_counts::TimelineRowCounts;
 pub use rows::{Row, rows};
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ const SOURCES_MAX: usize = 1000;
 
 /// The number of rows of each kind.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub struct TimelineRowCounts {
     has_rows: bool,
     changes: u64,
     acts: u64,
@@ -27,7 +27,7 @@ pub(super) fn pluralize(count: u64, one: &str, more: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { more })
 }
 
-impl Tally {
+impl TimelineRowCounts {
     /// Counts a row.
     pub fn add(&mut self, row: &Row) {
         self.add_read(row);
@@ -111,9 +111,9 @@ impl Tally {
     }
 }
 
-impl<'a> FromIterator<&'a Row> for Tally {
-    fn from_iter<Rows: IntoIterator<Item = &'a Row>>(rows: Rows) -> Tally {
-        let mut tally = Tally::default();
+impl<'a> FromIterator<&'a Row> for TimelineRowCounts {
+    fn from_iter<Rows: IntoIterator<Item = &'a Row>>(rows: Rows) -> TimelineRowCounts {
+        let mut tally = TimelineRowCounts::default();
         rows.into_iter().for_each(|row| tally.add(row));
         tally
     }

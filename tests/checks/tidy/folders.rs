@@ -26,12 +26,13 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 16] = [
+const SHARED_BY_JOBS: [&str; 18] = [
     "app_section_writes",
     "backup_stores",
     "data_volumes",
     "database_handle",
     "database_switchover",
+    "environment_traits",
     "error",
     "job_context",
     "job_definition",
@@ -44,7 +45,6 @@ const SHARED_BY_JOBS: [&str; 16] = [
     "plugin_declarations",
     "plugin_run",
     "reserved_names",
-    "environment_traits",
 ];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];

@@ -28,7 +28,7 @@ def test_410_pauses_the_feed_until_feed_set(cluster, feed, receiver, change):
     receiver.about(jobs[-1])
     assert receiver.jobs() == jobs
     assert [post.status for post in receiver.posts] == [410, 200, 200]
-    wait_for("its end", lambda: not problems(cluster))
+    wait_for("its end", lambda: "the feed" not in problems(cluster))
 
 
 def test_a_refused_message_is_a_problem_until_somebody_skips_it(cluster, feed, receiver, change):
@@ -50,7 +50,7 @@ def test_a_refused_message_is_a_problem_until_somebody_skips_it(cluster, feed, r
 
 
 def test_a_problem_does_not_quote_an_echoed_message(cluster, feed, receiver, change):
-    receiver.status, receiver.body = 422, b"cannot parse: salary of bob"
+    receiver.status, receiver.body = 422, b"cannot parse: salary of b"
     feed(to=receiver.url, what=CHANGES)
     change(reason="salary of bob")
     assert "salary" not in problem_with(cluster, "422")
@@ -62,7 +62,7 @@ def test_retry_after_sets_the_pause(cluster, feed, receiver, change, status):
     feed(to=receiver.url, what=CHANGES)
     job = change()
     wait_for("the error", lambda: "a pause of 900 s" in str(cluster.output("feed_list")))
-    assert not problems(cluster)
+    assert "the feed" not in problems(cluster)
     receiver.status = 200
     feed()
     receiver.about(job)

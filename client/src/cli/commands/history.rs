@@ -74,7 +74,7 @@ struct HistoryFilterArgs {
     /// List all matching jobs
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// Include read-only jobs on a terminal, too
+    /// Also list read-only jobs. Without this option they are hidden when printing to a terminal
     #[arg(long)]
     reads: bool,
 }

@@ -57,12 +57,12 @@ fn describe_end(result: &Value, screen: &OutputSettings) -> String {
 /// The text of a line after its last carriage return, without the control sequences of ECMA-48
 /// that set colours or move the cursor.
 fn visible_text(line: &str) -> String {
-    let last_state = line.rsplit('\r').find(|state| !state.is_empty()).unwrap_or_default();
-    let mut pieces = last_state.split("\x1b[");
+    let mut pieces = line.split("\x1b[");
     let first = pieces.next().unwrap_or_default().to_owned();
-    pieces.fold(first, |text, piece| {
+    let plain = pieces.fold(first, |text, piece| {
         text + piece.split_once(|c| matches!(c, '@'..='~')).map_or(piece, |(_, rest)| rest)
-    })
+    });
+    plain.rsplit('\r').find(|state| !state.is_empty()).unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

@@ -36,8 +36,8 @@ fn retry_delay_ms(failures: u32) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresDataMetadata {
-    /// Identifies the lineage of the data directory, usually by the raft log index at which the
-    /// lineage began. Data of another lineage than the database's is obsolete.
+    /// The database's `DatabaseFailoverState::base` at the time when this data directory was
+    /// filled. If the two differ, the database's data has been replaced and this copy is obsolete.
     pub base: u64,
     /// The raft id that this node had while it kept the data up to date. The data is trusted only
     /// while the node still has that id. 0 if the data was found to be stale.

@@ -59,7 +59,8 @@ fn parse_image_description(given: Value) -> Result<PackagedImageDescription, Str
     let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
     let map = map.ok_or("`version` is missing")?;
     let mut text = |key: &str| Some(map.remove(key)?.as_str()?.to_owned());
-    let (name, file) = (text("name"), text("file").ok_or("`file` must name the image's file")?);
+    let name = text("name");
+    let file = text("file").ok_or("`file` must name the image's file")?;
     if let Some(Err(why)) = name.as_deref().map(tiebeam_inventory::name_validation::validate_name) {
         return Err(format!("`name` of the description: {why}"));
     }

@@ -180,6 +180,8 @@ class Overview {
     if (notices.length) return [html`<h2>Problems</h2>`, notices];
     if (!isComplete) return notice("busy", "The nodes have no problems. Checking the rest …");
     if (failed) return notice("doubtful", `Nothing is down, but ${plural(failed, "job")} failed.`);
+    if (devices.value === null || Object.values(areas.value ?? {}).includes(null))
+      return notice("good", "No problems in what you may see.");
     return notice("good", "The cluster has no problems.");
   }
 

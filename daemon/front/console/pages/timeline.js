@@ -93,7 +93,9 @@ export function timeline({ query }) {
           table(
             TIMELINE_COLUMNS,
             notableRows(rows, query.about),
-            "Nothing happened in this period.",
+            rows.length
+              ? "The newest rows are all child jobs or bookkeeping."
+              : "Nothing happened in this period.",
           ),
           left_out ? html`<p><a href=${older}>${left_out} older rows</a></p>` : null,
         ])}`;

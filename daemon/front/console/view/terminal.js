@@ -10,6 +10,8 @@ const UNFINISHED = /(\x1b(\[[0-?]*[ -/]*|[\]PX^_][^\x07\x1b\n]*\x1b?|[ -/]*)|\r)
 const SEQUENCE_CHARS_MAX = 2000;
 /** Output beyond this many coloured pieces is plain, because each piece is an element. */
 const SPANS_MAX = 100_000;
+/** Plain pieces are joined into text nodes of about this length. */
+const TEXT_NODE_CHARS = 4096;
 const COLOURS = ["grey", "red", "green", "yellow", "blue", "magenta", "cyan", "grey"];
 
 /** The nearest of the eight basic colours. @param {number[]} channels red, green and blue */
@@ -59,8 +61,11 @@ export class TerminalText {
     this.#hasReturned = false;
     const textContent = escapeInvisible(text);
     const className = [this.#colour, this.#isBold ? "bold" : ""].join(" ").trim();
-    if (!className || this.#spanCount++ >= SPANS_MAX) return element.append(textContent);
-    element.append(Object.assign(document.createElement("span"), { className, textContent }));
+    const last = element.lastChild;
+    if (className && this.#spanCount++ < SPANS_MAX)
+      element.append(Object.assign(document.createElement("span"), { className, textContent }));
+    else if (last instanceof Text && last.length < TEXT_NODE_CHARS) last.appendData(textContent);
+    else element.append(textContent);
   }
 
   /** Applies "Select Graphic Rendition", without backgrounds. @param {number[]} codes */

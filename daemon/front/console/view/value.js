@@ -44,7 +44,10 @@ export function renderValue(value, key) {
   if (typeof value === "string") {
     if (["job", "plan"].includes(key ?? "") && /^\d+\.\d+$/.test(value)) return jobLink(value);
     if (key === "compared" && value === "newer") return "update available";
-    return /[\n\r\x1b]/.test(value) ? terminalText(value) : badge(value);
+    if (!/[\n\r\x1b]/.test(value)) return badge(value);
+    // A carriage return hides the text before it, which is acceptable only in a program's output.
+    if (key === "output") return terminalText(value);
+    return html`<code>${escapeInvisible(value)}</code>`;
   }
   if (Array.isArray(value) && value.length && value.every(isMap)) {
     const keys = ordered(new Set(value.flatMap(Object.keys)));

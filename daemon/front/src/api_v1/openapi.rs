@@ -4,9 +4,9 @@ use super::PREFIX;
 use super::routes::{ApiRouteAction, ROUTES, Route};
 use serde_json::{Map, Value, json};
 use tiebeam_proto::limits::{
-    JOB_ID_PATTERN, PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX, REASON_BYTES_MAX,
-    REQUEST_ID_CHARS_MAX,
+    PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX,
 };
+use tiebeam_proto::record::JOB_ID_PATTERN;
 
 const ERROR_RESPONSES: [(&str, &str); 8] = [
     ("400", "a parameter is wrong or unknown; error.data.field names it"),
@@ -56,7 +56,8 @@ fn operation_object(route: &Route, success: &str) -> Value {
     let in_query = route.required_params().iter().chain(route.optional_params()).map(
         |pair @ (name, about)| {
             json!({
-                "name": name, "in": "query", "description": about, "schema": query_param_schema(route, name),
+                "name": name, "in": "query", "description": about,
+                "schema": query_param_schema(route, name),
                 "required": route.required_params().contains(pair),
             })
         },

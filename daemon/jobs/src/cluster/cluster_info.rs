@@ -72,13 +72,14 @@ fn unconfirmed_changes(run: &Run) -> Vec<Value> {
     let visible =
         changes.filter(|one| run.caller_job_visibility().can_see_job(&one.user, &one.job));
     let row = |change: &UnconfirmedChange| {
+        let remaining_us = change.remaining_us(run.clock().now_for_expiry_checks());
         json!({
             "job": change.job,
             "name": change.name,
             "user": change.user,
             "paths": Vec::from_iter(change.paths.iter().map(|changed| &changed.path)),
             "confirm_by": change.confirm_by,
-            "remaining_s": change.remaining_us(run.clock().now_for_expiry_checks()).div_ceil(1_000_000),
+            "remaining_s": remaining_us.div_ceil(1_000_000),
         })
     };
     visible.map(row).collect()

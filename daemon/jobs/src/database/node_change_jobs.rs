@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use super::node_change_plan::{DatabaseNodeChangePlan, DatabaseNodeOperation, plan_change};
+use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
 use crate::data_volumes::VolumeOperationClient;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -27,7 +27,7 @@ pub(crate) static ADD_RESERVES: Job = Job {
             `db_info`.",
         ..WITH_NODE_LIST
     },
-    run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::AddReserves)),
+    run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::AddReserves)),
 };
 
 pub(crate) static REMOVE_RESERVES: Job = Job {
@@ -38,7 +38,7 @@ pub(crate) static REMOVE_RESERVES: Job = Job {
             `problems`.",
         ..WITH_NODE_LIST
     },
-    run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::RemoveReserves)),
+    run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::RemoveReserves)),
 };
 
 pub(crate) static SUSPEND: Job = Job {
@@ -50,7 +50,7 @@ pub(crate) static SUSPEND: Job = Job {
             up. It is declined if a node would stay the primary.",
         ..WITH_NODE_LIST
     },
-    run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::Suspend)),
+    run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::Suspend)),
 };
 
 pub(crate) static RESUME: Job = Job {
@@ -61,7 +61,7 @@ pub(crate) static RESUME: Job = Job {
             becomes a reserve.",
         ..WITH_NODE_LIST
     },
-    run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::Resume)),
+    run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::Resume)),
 };
 
 pub(crate) static ENLARGE: Job = Job {
@@ -80,7 +80,7 @@ pub(crate) static ENLARGE: Job = Job {
 
         ..database_lookup::CHANGE
     },
-    run: |run| Box::pin(change_nodes(run, DatabaseNodeOperation::Enlarge)),
+    run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::Enlarge)),
 };
 
 /// Whether the nodes that became active have caught up, and those that left have stopped.
@@ -98,7 +98,7 @@ fn is_node_change_complete(health: &DatabaseHealth, change: &DatabaseNodeChangeP
     !config.running || change.old.active.iter().chain(&change.new.active).all(has_followed)
 }
 
-async fn change_nodes(run: Run, operation: DatabaseNodeOperation) -> Result<Value, JobError> {
+async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Value, JobError> {
     let database = database_lookup::handle_from_params(&run)?;
     let change = run.memoize_across_reruns("plan", plan_change(&database, operation)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));

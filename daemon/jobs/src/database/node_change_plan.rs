@@ -11,7 +11,7 @@ use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
 use tiebeam_databases::database_health::DatabaseHealth;
 
 #[derive(Clone, Copy)]
-pub(super) enum DatabaseNodeOperation {
+pub(super) enum DatabaseNodeChangeKind {
     AddReserves,
     RemoveReserves,
     Suspend,
@@ -197,7 +197,7 @@ impl DatabaseNodeChangePlanner<'_> {
 
 pub(super) async fn plan_change(
     database: &DatabaseHandle<'_>,
-    operation: DatabaseNodeOperation,
+    operation: DatabaseNodeChangeKind,
 ) -> Result<DatabaseNodeChangePlan, JobError> {
     let health = database_lookup::ensure_changeable(database).await?;
     let old = health.database.config.clone();
@@ -205,11 +205,11 @@ pub(super) async fn plan_change(
         DatabaseNodeChangePlan { new: old.clone(), old, ..DatabaseNodeChangePlan::default() };
     let mut planner = DatabaseNodeChangePlanner { database, health, change };
     match operation {
-        DatabaseNodeOperation::AddReserves => planner.add_reserves().await?,
-        DatabaseNodeOperation::RemoveReserves => planner.remove_reserves()?,
-        DatabaseNodeOperation::Suspend => planner.suspend()?,
-        DatabaseNodeOperation::Resume => planner.resume()?,
-        DatabaseNodeOperation::Enlarge => planner.activate_reserve_nodes()?,
+        DatabaseNodeChangeKind::AddReserves => planner.add_reserves().await?,
+        DatabaseNodeChangeKind::RemoveReserves => planner.remove_reserves()?,
+        DatabaseNodeChangeKind::Suspend => planner.suspend()?,
+        DatabaseNodeChangeKind::Resume => planner.resume()?,
+        DatabaseNodeChangeKind::Enlarge => planner.activate_reserve_nodes()?,
     }
     let redundancy = planner.health.database.volume.redundancy;
     planner.change.new.validate_strict_replication(redundancy).map_err(JobError::Declined)?;

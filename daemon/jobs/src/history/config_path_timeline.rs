@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::shown;
-use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
+use tiebeam_proto::timeline::{Seen, answers, change_at_path, changes_at_path, in_order, rows};
 
 /// The period that is searched for manual edits if `since` is not given: one week.
 const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
@@ -97,7 +97,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
 
     fn visit_record(&mut self, found: ScannedHistoryRecord<'_>) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);
-        record.change = narrowed(&record.change, self.path.as_str());
+        record.change = changes_at_path(&record.change, self.path.as_str());
         let is_later = self.question.until.is_some_and(|until| record.at() > until);
         if record.change.is_empty() || is_later {
             return ControlFlow::Continue(());
@@ -122,7 +122,8 @@ impl<'a> ConfigPathChangeCollector<'a> {
             return;
         };
         let quoted = &last.change[0].path;
-        if self.previous.is_none() && record.change.iter().any(|one| narrow(one, quoted).is_some())
+        if self.previous.is_none()
+            && record.change.iter().any(|one| change_at_path(one, quoted).is_some())
         {
             self.previous = Some(record.clone());
         }

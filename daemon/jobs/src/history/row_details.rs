@@ -16,8 +16,11 @@ pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     if let Some((parent, _)) = record.part_of() {
         row["whole"] = json!(parent);
     }
-    let changes =
-        if path.is_empty() { record.change.to_vec() } else { narrowed(&record.change, path) };
+    let changes = if path.is_empty() {
+        record.change.to_vec()
+    } else {
+        changes_at_path(&record.change, path)
+    };
     row["summary"] = json!(match job_subject::short_error(&record) {
         Some(error) => error,
         None if changes.is_empty() => describe_params(&record),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use tiebeam_proto::Kind;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::{Placed, Row, Seen, Tally, in_order, rows};
+use tiebeam_proto::timeline::{Placed, Row, Seen, TimelineRowCounts, in_order, rows};
 
 /// Maximum number of events in one report. Each takes about 1 KiB.
 const EVENTS_MAX: usize = 10_000;
@@ -56,7 +56,7 @@ struct TimelineRecordCollector<'a> {
     events: usize,
     retained_rows: usize,
     last_row: Option<Row>,
-    tally: Tally,
+    tally: TimelineRowCounts,
     left_out: u64,
     cut_at: Option<Time>,
 }
@@ -79,7 +79,7 @@ impl TimelineScanResult {
             events: 0,
             retained_rows: 0,
             last_row: None,
-            tally: Tally::default(),
+            tally: TimelineRowCounts::default(),
             left_out: 0,
             cut_at: None,
         };
@@ -187,7 +187,12 @@ impl TimelineRecordCollector<'_> {
     }
 }
 
-fn add_to_tally(tally: &mut Tally, record: &Seen, row: &Row, listing: TimelineRowInclusion) {
+fn add_to_tally(
+    tally: &mut TimelineRowCounts,
+    record: &Seen,
+    row: &Row,
+    listing: TimelineRowInclusion,
+) {
     match listing {
         TimelineRowInclusion::Counted if record.kind == Some(Kind::Read) => tally.add_read(row),
         TimelineRowInclusion::Counted => tally.add(row),

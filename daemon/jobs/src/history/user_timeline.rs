@@ -6,7 +6,7 @@ use super::what_happened_context::{TimelineReport, WhatHappenedContext};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
-use tiebeam_proto::timeline::{Seen, narrowed, rows};
+use tiebeam_proto::timeline::{Seen, changes_at_path, rows};
 
 /// Maximum number of summary sentences per topic. The topics are cancellations, account changes and
 /// deletions.
@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 3;
 
 /// Returns a job's changes to a user's entry.
 pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
-    narrowed(&record.change, &format!("users/{user}"))
+    changes_at_path(&record.change, &format!("users/{user}"))
 }
 
 pub(super) fn build_user_timeline(

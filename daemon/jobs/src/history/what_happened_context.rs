@@ -9,7 +9,7 @@ use tiebeam_core::State;
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{NO_CHANGE, NOTHING};
-use tiebeam_proto::timeline::{Names, Row, Seen, Tally};
+use tiebeam_proto::timeline::{Names, Row, Seen, TimelineRowCounts};
 
 /// The length of the period if the call gives no `since`.
 pub(super) const DEFAULT_PERIOD_US: i64 = 3_600_000_000;
@@ -41,7 +41,7 @@ pub(super) struct TimelineReport {
     pub rows: Vec<Row>,
     pub left_out: u64,
     /// Totals over all rows, including omitted ones.
-    pub tally: Tally,
+    pub tally: TimelineRowCounts,
     pub from: Time,
     pub coverage: HistoryScanCoverage,
 }

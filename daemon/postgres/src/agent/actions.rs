@@ -80,21 +80,25 @@ impl PostgresAgent {
                 self.copy_partial_segments_once();
                 self.start_checkpoint(*generation, input)
             }
-            PostgresAgentAction::Rewind => {
-                let result = self.standby_resync(input).rewind(pipes);
-                match &result {
-                    Ok(()) => self.rules.record_resync_finished(&input.spec),
-                    Err(failure) if failure.left_data_intact() => {
-                        self.rules.record_early_rewind_failure()
-                    }
-                    Err(_) => {}
-                }
-                self.save_metadata().and(result.map_err(|failure| failure.message))
-            }
+            PostgresAgentAction::Rewind => self.rewind_to_primary(input, pipes),
             PostgresAgentAction::Rebuild(disposal) => {
                 self.rebuild_from_primary(*disposal, input, pipes)
             }
         }
+    }
+
+    fn rewind_to_primary(
+        &mut self,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        let result = self.standby_resync(input).rewind(pipes);
+        match &result {
+            Ok(()) => self.rules.record_resync_finished(&input.spec),
+            Err(failure) if failure.left_data_intact() => self.rules.record_early_rewind_failure(),
+            Err(_) => {}
+        }
+        self.save_metadata().and(result.map_err(|failure| failure.message))
     }
 
     fn start_server(

@@ -68,6 +68,8 @@ struct PostgresAgent {
     /// The time since which a server that accepts connections has not answered.
     unanswered_since: Option<Instant>,
     set_aside: (Vec<PathBuf>, Option<Instant>),
+    /// The thread that deletes expired data directories.
+    directory_removal: Option<std::thread::JoinHandle<()>>,
     segment_copy: Option<std::thread::JoinHandle<()>>,
     /// The time of the promotion, until the primary has moved on to a new WAL segment.
     promoted: Option<Instant>,
@@ -149,6 +151,7 @@ impl PostgresAgent {
             action_error: None,
             unanswered_since: None,
             set_aside: (Vec::new(), None),
+            directory_removal: None,
             segment_copy: None,
             promoted: None,
             last_log_line: String::new(),
@@ -359,19 +362,10 @@ impl PostgresAgent {
         let copy_error =
             self.action_error.clone().filter(|_| status.role == PostgresInstanceRole::Rebuilding);
         let error = error.or(copy_error).or(status.error.clone());
-        let (_, scanned) = self.set_aside;
-        if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
-            let found = self.directory.list_obsolete_directories();
-            // Delete expired copies of old data directories only while the current data works, that
-            // is, on a standby or a writable primary.
-            let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
-            let may_remove = is_in_use && !input.spec.failover.held;
-            for (path, _) in found.iter().filter(|(_, has_expired)| *has_expired && may_remove) {
-                let _ = remove_tree(path);
-            }
-            let paths = found.into_iter().map(|(path, _)| path).collect();
-            self.set_aside = (paths, Some(Instant::now()));
-        }
+        // Expired copies of old data directories are deleted only while the current data works,
+        // that is, on a standby or a writable primary.
+        let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
+        self.scan_obsolete_directories(is_in_use && !input.spec.failover.held);
         if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
             self.archiver = WalArchiverMonitor::default();
         }
@@ -392,5 +386,26 @@ impl PostgresAgent {
             set_aside: self.set_aside.0.clone(),
             ..status
         }
+    }
+
+    fn scan_obsolete_directories(&mut self, may_remove: bool) {
+        let (_, scanned) = self.set_aside;
+        if scanned.is_some_and(|at| at.elapsed() <= DIRECTORY_SCAN_INTERVAL) {
+            return;
+        }
+        let found = self.directory.list_obsolete_directories();
+        let expired = found.iter().filter(|(_, has_expired)| *has_expired);
+        let expired: Vec<PathBuf> = expired.map(|(path, _)| path.clone()).collect();
+        let is_idle = self.directory_removal.as_ref().is_none_or(|thread| thread.is_finished());
+        if may_remove && is_idle && !expired.is_empty() {
+            // A large directory takes minutes to delete, and the agent must keep reporting.
+            self.directory_removal = Some(std::thread::spawn(move || {
+                for path in expired {
+                    let _ = remove_tree(&path);
+                }
+            }));
+        }
+        let paths = found.into_iter().map(|(path, _)| path).collect();
+        self.set_aside = (paths, Some(Instant::now()));
     }
 }

@@ -9,7 +9,7 @@
 use crate::background::certificates::served_certificate;
 use crate::cluster::ClusterHandle;
 use crate::cluster::member_address;
-use crate::cluster::peer::PeerTlsError;
+use crate::cluster::peer::{PeerTlsError, is_same_key_hash};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::ca::{self, CaError, CertificateAuthority};
@@ -251,11 +251,6 @@ pub fn issue_member_certificate(
 }
 
 /// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
-fn is_same_key_hash(one: &str, other: &str) -> bool {
-    let hex = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
-    hex(one) == hex(other)
-}
-
 /// The name and the expiry of each certificate, in Unix seconds, for `/metrics`. The expiry of a
 /// missing certificate is 0.
 pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {

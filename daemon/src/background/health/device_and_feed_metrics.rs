@@ -3,10 +3,9 @@
 
 use super::labelled_gauges::LabelledGauges;
 use crate::engine::Engine;
-use crate::engine::device_states::ProbedDeviceStates;
+use crate::engine::device_states::{ProbedDeviceStates, is_in_maintenance};
 use tiebeam_core::State;
-use tiebeam_core::device_action::{DAY_US, device_action_lock};
-use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_core::device_action::DAY_US;
 use tiebeam_proto::Outcome;
 
 const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
@@ -34,13 +33,11 @@ pub(super) fn held_device_count(state: &State) -> u64 {
 
 fn add_device_gauges(state: &State, probed: &ProbedDeviceStates, gauges: &mut LabelledGauges) {
     for word in STATES {
-        let count = probed.values().filter(|own| *own == word).count();
+        let count = probed.values().filter(|own| own.state == word).count();
         gauges.set("devices", "Devices by state", &[("state", word)], count as u64);
     }
-    for (device, _) in probed.iter().filter(|(_, word)| DOWN_STATES.contains(&word.as_str())) {
-        let is_expected = DeviceHold::for_device(&state.config, device).is_some()
-            || state.locks_held.conflicts_with_any(&[device_action_lock(device)]);
-        if !is_expected {
+    for (device, own) in probed.iter().filter(|(_, own)| DOWN_STATES.contains(&&*own.state)) {
+        if !own.was_in_maintenance && !is_in_maintenance(state, device) {
             let help = "Devices that are down, and that nobody holds or acts on";
             gauges.set("device_down", help, &[("device", device)], 1);
         }

@@ -130,9 +130,9 @@ impl NotificationDestination {
         let mut text = format!("the receiver answers {status}");
         if kind.is_permanent() {
             let body = read_start_of_body(response).await;
-            let excerpt = delivery_error::body_excerpt(&body, &self.to);
-            // Every user sees the problem, so it must not quote a message about another user's job.
-            if !excerpt.is_empty() && !message.is_quoted_in(&body) {
+            let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values()));
+            let excerpt = delivery_error::body_excerpt(&body, &private);
+            if !excerpt.is_empty() {
                 text = format!("{text}: {excerpt}");
             }
         }

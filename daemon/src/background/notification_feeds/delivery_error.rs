@@ -13,8 +13,8 @@ const GONE_PAUSE: Duration = Duration::from_secs(3600);
 /// A receiver cannot silence a feed for longer than this with one `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 const BODY_CHARS_SHOWN: usize = 120;
-/// Shorter pieces of a URL are no secret, and would match ordinary words.
-const SECRET_PIECE_CHARS_MIN: usize = 4;
+/// Shorter words occur in any message by chance.
+const HIDDEN_WORD_BYTES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryErrorKind {
@@ -74,14 +74,20 @@ pub(super) fn parse_retry_after(value: &str, now: Time) -> Option<Duration> {
     Some(Duration::from_micros(remaining_us.max(0).unsigned_abs()))
 }
 
-/// The start of a response's body. Servers tend to quote the request's path, which is the secret of
-/// a chat's URL, so each piece of the URL is removed.
-pub(super) fn body_excerpt(body: &str, url: &str) -> String {
-    let pieces = url.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
-    let mut secrets = Vec::from_iter(pieces.filter(|piece| piece.len() >= SECRET_PIECE_CHARS_MIN));
-    // A short piece must not break up a longer one that contains it.
-    secrets.sort_by_key(|piece| std::cmp::Reverse(piece.len()));
-    let cleaned = secrets.iter().fold(body.to_owned(), |text, piece| text.replace(piece, "…"));
+/// The start of a response's body, for a problem that everybody may read. Servers tend to quote the
+/// request, so each word that occurs in `private` is hidden. So is each word that mixes letters and
+/// digits, because it may be a secret in another encoding.
+pub(super) fn body_excerpt(body: &str, private: &str) -> String {
+    let is_separator = |c: char| !c.is_alphanumeric() && !"-_".contains(c);
+    let private = private.to_lowercase();
+    let is_hidden = |word: &str| {
+        let is_mixed = word.contains(char::is_numeric) && word.contains(char::is_alphabetic);
+        is_mixed || word.len() >= HIDDEN_WORD_BYTES_MIN && private.contains(&word.to_lowercase())
+    };
+    let cleaned = String::from_iter(body.split_inclusive(is_separator).map(|piece| {
+        let word = piece.trim_end_matches(is_separator);
+        if is_hidden(word) { piece.replacen(word, "…", 1) } else { piece.to_owned() }
+    }));
     printable_chars(&cleaned).take(BODY_CHARS_SHOWN).collect()
 }
 
@@ -127,9 +133,16 @@ mod tests {
     }
 
     #[test]
-    fn an_excerpt_has_no_piece_of_the_url() {
-        let url = "https://chat.example/hook/hook-T0KEN?key=s3cret";
-        let body = "Cannot POST /hook/hook-T0KEN?key=s3cret\n";
-        assert_eq!(body_excerpt(body, url), "Cannot POST /…/…?key=…");
+    fn an_excerpt_has_no_word_of_the_request() {
+        let private = "https://chat.example/hook/hook-TOKEN?key=secret app/salaries/bob Alice";
+        for (body, excerpt) in [
+            ("Cannot POST /hook/hook-TOKEN?key=secret\n", "Cannot POST /…/…?…=…"),
+            ("invalid_payload", "invalid_payload"),
+            (r#"unknown user "alice""#, r#"unknown user "…""#),
+            (r"bad path app\/salar", r"bad path …\/…"),
+            ("Basic Ym9iOnB3MQ== is wrong", "Basic …== is wrong"),
+        ] {
+            assert_eq!(body_excerpt(body, private), excerpt);
+        }
     }
 }

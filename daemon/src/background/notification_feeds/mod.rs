@@ -42,8 +42,8 @@ struct NotificationFeedWorker {
 
 /// Runs one sender task per feed while this node is the master.
 pub async fn run_feeds(engine: Arc<Engine>) {
-    let (mut running, mut cursor_saved_at) =
-        (BTreeMap::<String, NotificationFeedWorker>::new(), Instant::now());
+    let mut running = BTreeMap::<String, NotificationFeedWorker>::new();
+    let mut cursor_saved_at = Instant::now();
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
         let section = state
@@ -95,6 +95,7 @@ async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>
     let mut failures: Option<FeedFailureStreak> = None;
     loop {
         let before = sent.load(Relaxed);
+        let history_end = engine.history.newest_index();
         let result = deliver_next_records(&engine, &name, &mut receiver, &sent).await;
         let has_moved = sent.load(Relaxed) > before;
         if has_moved {
@@ -105,7 +106,7 @@ async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>
             continue;
         };
         let streak = failures.get_or_insert_with(|| FeedFailureStreak::new(&engine, &name));
-        streak.report_and_wait(&engine, &error, sent.load(Relaxed) + 1).await;
+        streak.report_and_wait(&engine, &error, sent.load(Relaxed) + 1, history_end).await;
     }
 }
 
@@ -159,6 +160,8 @@ async fn deliver_next_records(
             break;
         }
         if let Some(message) = notification_for(engine, &receiver.feed.what, &archived) {
+            // Pruned reads leave holes, and a refusal must name the number of this very record.
+            sent.store(archived.link.index - 1, Relaxed);
             receiver.deliver(&message).await?;
         }
         sent.store(archived.link.index, Relaxed);

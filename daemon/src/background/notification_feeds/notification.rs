@@ -151,10 +151,16 @@ impl FeedNotification {
         format!("{} {} {end}", self.title_start, if is_plain { subject } else { quote(subject) })
     }
 
-    /// Whether `text` repeats a part of this message that only some users may see.
-    pub fn is_quoted_in(&self, text: &str) -> bool {
-        let mut details =
-            ["job", "reason", "text"].iter().filter_map(|key| self.data[key].as_str());
-        details.any(|detail| !detail.is_empty() && text.contains(detail))
+    /// The values in this message, without their keys. Only some users may see them.
+    pub fn data_values(&self) -> String {
+        fn join_values(value: &Value) -> String {
+            match value {
+                Value::String(text) => text.clone(),
+                Value::Array(items) => Vec::from_iter(items.iter().map(join_values)).join(" "),
+                Value::Object(map) => Vec::from_iter(map.values().map(join_values)).join(" "),
+                other => other.to_string(),
+            }
+        }
+        join_values(&self.data)
     }
 }

@@ -37,8 +37,14 @@ impl FeedFailureStreak {
     }
 
     /// Publishes the failure to deliver the message about `record`, and returns when the next
-    /// attempt is due.
-    pub async fn report_and_wait(&mut self, engine: &Engine, error: &DeliveryError, record: u64) {
+    /// attempt is due. `history_end` is the newest record from before the failed attempt.
+    pub async fn report_and_wait(
+        &mut self,
+        engine: &Engine,
+        error: &DeliveryError,
+        record: u64,
+        history_end: u64,
+    ) {
         let feed = &self.feed;
         let pause = error.kind.pause(self.count);
         self.count = self.count.saturating_add(1);
@@ -47,10 +53,10 @@ impl FeedFailureStreak {
             DeliveryErrorKind::RetryAfter(_) => {
                 format!("{}, and asks for a pause of {} s", error.text, pause.as_secs())
             }
-            DeliveryErrorKind::Refused => format!(
-                "{}. Remove the cause, or drop the message by `feed_set name: {feed} skip: {record}`",
-                error.text
-            ),
+            DeliveryErrorKind::Refused => {
+                let skip = format!("feed_set name: {feed} skip: {record}");
+                format!("{}. Remove the cause, or drop the message by `{skip}`", error.text)
+            }
             DeliveryErrorKind::Gone => {
                 format!(
                     "{}. It is paused, and tries again each hour and after feed_set",
@@ -64,15 +70,14 @@ impl FeedFailureStreak {
         self.error.set_error(text);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = wait_for_feed_set(engine, feed) => {}
+            () = wait_for_feed_set(engine, feed, history_end) => {}
         }
     }
 }
 
-/// Returns once somebody has run `feed_set` for this feed. The history is searched, because a call
-/// that changes no field leaves no trace in the configuration.
-async fn wait_for_feed_set(engine: &Engine, feed: &str) {
-    let mut searched = engine.history.newest_index();
+/// Returns once a `feed_set` for this feed follows the record `searched`. The history is searched,
+/// because a call that changes no field leaves no trace in the configuration.
+async fn wait_for_feed_set(engine: &Engine, feed: &str, mut searched: u64) {
     loop {
         tokio::time::sleep(FEED_SET_POLL_INTERVAL).await;
         let newest = engine.history.newest_index();

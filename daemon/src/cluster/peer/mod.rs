@@ -9,9 +9,9 @@
 //! holds the state of one peer, and `log_throttle` keeps repeated refusals from flooding the log.
 //! Streams run on a dedicated thread (`io_thread`), and everything else on the daemon's runtime.
 //!
-//! This module learns the membership only from its `PeerMembershipSource`, and treats payloads as opaque
-//! bytes. It reads neither State nor files, and never panics on a peer's input. The daemon starts
-//! it once.
+//! This module learns the membership only from its `PeerMembershipSource`, and treats payloads as
+//! opaque bytes. It reads neither State nor files, and never panics on a peer's input. The daemon
+//! starts it once.
 
 mod accept;
 mod cert_verifier;
@@ -30,6 +30,7 @@ mod wire_format;
 pub(crate) mod tests;
 
 pub use accept::PeerConnectionAcceptor;
+pub use connection_state::is_same_key_hash;
 pub use dial::DialError;
 pub use request_transport::PeerTransportError;
 pub use tls::{PeerTls, PeerTlsError};
@@ -248,8 +249,8 @@ impl Peers {
     /// one. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`PeerTransportError`]. [`PeerTransportError::is_unsent`] is true if the member cannot have received the
-    /// request.
+    /// [`PeerTransportError`]. [`PeerTransportError::is_unsent`] is true if the member cannot have
+    /// received the request.
     pub async fn request(
         &self,
         to: u64,

@@ -132,7 +132,7 @@ fn next_event_page(
         };
         let ancestors = engine.ancestor_job_ids(&job);
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
-        filter.matches_any_job(&[job]) || filter.matches_any_job(&ancestors)
+        filter.selects_one_of_job_ids(&[job]) || filter.selects_one_of_job_ids(&ancestors)
     });
     (out, SubscriberCursor { cursor, progress_count: update_count })
 }

@@ -130,8 +130,11 @@ fn search_history(
         let needs_record = may_be_child || may_be_dry || is_listing_asked && is_job;
         let id = summary["job"].as_str().filter(|_| needs_record);
         let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) else { return true };
+        if is_hidden(&record, *listing) {
+            return false;
+        }
         add_record_fields(summary, &record, *listing);
-        !is_hidden(&record, *listing)
+        true
     });
     page.records
         .retain(|summary| filter.parent.as_ref().is_none_or(|whole| summary["whole"] == **whole));

@@ -1,8 +1,8 @@
 //! Reads the index file of a sealed segment, which has sorted tables by user, job and time.
 //!
-//! The file is written once by [`super::segment_index_writer`] and never changes. Only its footer stays in memory,
-//! about 300 bytes per segment. Tables are searched on disk. The file holds only derived data, and
-//! is rebuilt from the segment if it is missing or corrupt.
+//! The file is written once by [`super::segment_index_writer`] and never changes. Only its footer
+//! stays in memory, about 300 bytes per segment. Tables are searched on disk. The file holds only
+//! derived data, and is rebuilt from the segment if it is missing or corrupt.
 //!
 //! ```text
 //! block summaries | runs | places | terms | jobs | addenda | revisions | footer

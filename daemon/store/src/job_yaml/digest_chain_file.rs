@@ -3,8 +3,8 @@
 //!
 //! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
 //! crash in between leaves an extra line, which is truncated at the next start, but never a missing
-//! one. A power loss may drop lines. `DigestChainFileTail::last_record_if_incomplete` then returns the
-//! record after which both files must be rewritten.
+//! one. A power loss may drop lines. `DigestChainFileTail::last_record_if_incomplete` then returns
+//! the record after which both files must be rewritten.
 
 use super::hash_chain_file::{LINE_BYTES_MAX, truncate_lines_after_record, truncate_torn_line};
 use crate::history::RecordWithChainLink;

@@ -43,7 +43,8 @@ fn flood(endpoint: &RawEndpoint, login: &Login, number: usize) {
     let mut wire = endpoint.open().expect("a connection");
     for body in bodies {
         let reply = wire.request("POST", "/", login, &[], body.to_string().as_bytes());
-        assert!([200, 503].contains(&reply.expect("an answer").status));
+        let status = reply.expect("an answer").status;
+        assert!([200, 503].contains(&status), "{status}");
     }
     let reply = wire.request("POST", "/", login, &[], &nested_json(100_000));
     assert_eq!(reply.expect("an answer").status, 200);

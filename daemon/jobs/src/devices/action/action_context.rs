@@ -162,8 +162,8 @@ impl<'a> DeviceActionContext<'a> {
         self.ensure_not_stopped()
     }
 
-    /// Like [`Run::memoize_across_reruns`], but records nothing if the raft term has changed since this handle
-    /// was created.
+    /// Like [`Run::memoize_across_reruns`], but records nothing if the raft term has changed since
+    /// this handle was created.
     pub async fn memoize<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
