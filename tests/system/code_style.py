@@ -26,8 +26,7 @@ FUNCTION = re.compile(r"^( {4})?(?:pub\S* )?(?:const |async )*fn (\w+)", re.M)
 
 def product_sources(revision):
     """The text of each Rust file of the product, without its tests."""
-    folders = ["client", "daemon", "inventory", "proto"]
-    archive = subprocess.check_output(["git", "archive", revision, *folders])
+    archive = subprocess.check_output(["git", "archive", revision, "*.rs", ":!tests"])
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         names = [name for name in tar.getnames() if name.endswith(".rs")]
         names = [name for name in names if not re.search(r"/tests/|/tests\.rs|fixture", name)]
