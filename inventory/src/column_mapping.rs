@@ -18,7 +18,8 @@ const NAME_HEADERS: [&str; 12] = [
     "machine",
     "fqdn",
 ];
-/// The number of leading [`NAME_HEADERS`] that cannot plausibly be a host or group name.
+/// The number of entries at the start of [`NAME_HEADERS`] that are unlikely to be the name of a
+/// host or group, and therefore indicate a header row.
 const UNAMBIGUOUS_HEADERS: usize = 6;
 /// Vendor names for a BMC, which prefix headers such as `iDRAC IP`.
 const BMC_WORDS: [&str; 6] = ["bmc", "ipmi", "idrac", "ilo", "xcc", "oob"];

@@ -54,8 +54,9 @@ fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> 
         if count > names_max || bytes > NAME_BYTES_MAX {
             return Err(too_many_names_error());
         }
-        // Merge adjacent parts that have only one value, because the expansion below copies all
-        // names once for each entry of `groups`.
+        // Concatenate adjacent pieces of the pattern that each have only one possible value. The
+        // expansion below copies all names once per entry of `groups`, so fewer entries make it
+        // faster.
         match (groups.last_mut(), &parts[..]) {
             (Some(last), [only]) if last.len() == 1 => last[0].push_str(only),
             _ => groups.push(parts),

@@ -2,8 +2,8 @@
 //!
 //! The record that [`parse`] returns for the output of [`render`] has the same canonical form, and
 //! therefore the same hash, as the original. A record renders identically on every node. The YAML
-//! itself is not hashed. This module does no I/O, which is left to the daemon's projection and to
-//! offline verification.
+//! itself is not hashed. This module does no I/O. The daemon writes the files, and offline
+//! verification reads them.
 
 pub mod bounds;
 mod yaml_emitter;

@@ -42,7 +42,7 @@ pub const REQUEST_ID_CHARS_MAX: usize = 64;
 /// Maximum size of a job's `reason` in bytes. The field is meant for a sentence and a ticket
 /// number.
 pub const REASON_BYTES_MAX: usize = 4096;
-/// Maximum bytes of a header that are stored in a record.
+/// Maximum bytes of an HTTP request header's value that are stored in a job's record.
 pub const HEADER_BYTES_MAX: usize = 256;
 /// Maximum number of request ids (idempotency keys) that the cluster retains.
 pub const REQUEST_IDS_MAX: usize = 250_000;

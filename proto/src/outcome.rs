@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The effects that a job may have. A job's kind does not determine its final stage.
+/// A job's kind, which limits the effects that the job may have. The kind does not determine
+/// whether the job's last stage is `Finished` or `Committed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {

@@ -1,11 +1,11 @@
 //! The record types of the history, such as jobs, audit entries and addenda.
 //!
-//! The chain hashes a record's canonical form (RFC 8785 JSON, [`crate::canonical`]), and the job
-//! file is a rendering of that form. Every value is therefore stored as the file shows it: times
-//! are RFC 3339 strings, sizes are integers, and floats occur only in user-supplied parameters or
-//! output. Fields that stay constant across a job's stages are shared, because State holds several
-//! versions of a record for a while. Fields are declared in alphabetical order, which is their
-//! canonical order ([`crate::canonical::of_sorted`]).
+//! The hash chain covers a record's canonical form (RFC 8785 JSON, [`crate::canonical`]), and the
+//! job file is a rendering of that form. Every value is therefore stored as the file shows it:
+//! times are RFC 3339 strings, sizes are integers, and floats occur only in user-supplied
+//! parameters or output. Fields that stay constant across a job's stages are in an `Arc`, because
+//! the replicated state holds several versions of a record for a while. Fields are declared in
+//! alphabetical order, which is their canonical order ([`crate::canonical::of_sorted`]).
 
 use crate::{Kind, Outcome, time::Time};
 use serde::{Deserialize, Deserializer, Serialize};

@@ -53,8 +53,9 @@ pub struct Place {
 pub enum Content {
     /// Null, a boolean, a number or a string.
     Scalar {
-        /// The resolved value, or the reason why it cannot be represented. A parameter of type
-        /// string accepts the scalar even if this is an error.
+        /// The resolved value, or the reason why it cannot be represented, such as an integer
+        /// beyond 64 bits. A job parameter of type string uses `text` instead, so it accepts such a
+        /// scalar.
         value: Result<Value, String>,
         /// The original spelling without quotes, such as `8.10` for the number 8.1.
         text: String,
@@ -115,8 +116,9 @@ impl Node {
         }
     }
 
-    /// Converts a list or map of non-null scalars into one of strings, using the original spelling
-    /// of each.
+    /// Converts a list or map of scalars to JSON in which every scalar is a string with its
+    /// original spelling. Returns `None` if the node is a scalar, or contains a null or another
+    /// list or map.
     pub fn texts(&self) -> Option<Value> {
         let text = |node: &Node| match &node.content {
             Content::Scalar { value: Ok(Value::Null), .. } => None,

@@ -165,7 +165,7 @@ pub fn path(names: &[&str]) -> ConfigPath {
     })
 }
 
-/// Whether pointer `above` is `below` or one of its ancestors.
+/// Whether the path `above` equals the path `below` or is an ancestor of it.
 pub(crate) fn is_path_prefix(above: &str, below: &str) -> bool {
     above.is_empty()
         || below == above

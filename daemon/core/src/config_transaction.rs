@@ -40,7 +40,7 @@ impl ConfigTransaction {
         }
     }
 
-    /// Returns the draft and leaves an empty one that is based on the same State.
+    /// Returns this transaction, and replaces it with an empty one that is based on the same State.
     #[must_use]
     pub fn take(&mut self) -> ConfigTransaction {
         let empty = ConfigTransaction::new(self.base.clone());
@@ -58,7 +58,7 @@ impl ConfigTransaction {
         &self.config
     }
 
-    /// Adds a raft membership change to the writes. A draft holds at most one.
+    /// Adds a raft membership change to the writes. A transaction holds at most one.
     pub fn set_membership_change(&mut self, change: MemberChange) {
         self.member = Some(change);
     }
@@ -124,7 +124,7 @@ impl ConfigTransaction {
         self.warnings.push(warning.into());
     }
 
-    /// The configuration diff of the draft, at the topmost paths that changed.
+    /// The configuration diff of this transaction, at the topmost paths that changed.
     pub fn changes(&self) -> Vec<Change> {
         tree_diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
     }
@@ -168,12 +168,12 @@ impl ConfigTransaction {
         }
     }
 
-    /// Converts the draft into the plan of a successful job.
+    /// Converts the transaction into the plan of a successful job.
     pub fn into_ok_plan(self, output: Option<Value>) -> JobPlan {
         self.into_plan(Outcome::Ok, None, output)
     }
 
-    /// Converts the draft into the plan of an unsuccessful job, and discards the writes.
+    /// Converts the transaction into the plan of an unsuccessful job, and discards the writes.
     pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobPlan {
         self.into_plan(outcome, Some(error), None)
     }

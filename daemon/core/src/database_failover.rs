@@ -108,7 +108,8 @@ pub enum DatabaseFailoverStep {
     /// the field `above`.
     Elect { prefer: Option<u32>, needs: FailoverElectionRule, above: u32, why: String },
     /// Ends the election, and chooses the primary from the WAL positions that the nodes reported.
-    /// If a forced election starts a new data lineage, its `base` is greater than `highest_base`.
+    /// If a forced election starts a new generation of the database's data, its number (`base`) is
+    /// greater than `highest_base`, the highest that an instance reported.
     Elected { reports: BTreeMap<u32, WalPosition>, highest_base: u64 },
     /// Replaces the set of synchronous standbys, if that set still has the version `generation`.
     Synchronous { generation: u64, set: BTreeSet<u32> },
@@ -218,9 +219,9 @@ impl DatabaseFailoverState {
                 self.why.clone_from(why);
             }
             DatabaseFailoverStep::Elected { reports, highest_base } if is_electing => {
-                // The log index alone is not a unique id for a new data lineage, because indexes
-                // repeat if the same cluster backup is restored twice. So also stay above the
-                // highest id that an instance reported.
+                // The log index alone cannot identify a new generation of the database's data
+                // (`base`), because indexes repeat if the same cluster backup is restored twice. So
+                // also stay above the highest `base` that an instance reported.
                 let new_base = index.max(highest_base.saturating_add(1));
                 return self.elect_primary(reports, new_base);
             }
@@ -272,9 +273,9 @@ impl DatabaseFailoverState {
             }
         }
         if !is_usual {
-            // After a forced election, start a new data lineage to mark the other instances' data
-            // as obsolete. Comparing timelines would not be enough, because an instance that did
-            // not report may have a higher timeline than the new primary.
+            // After a forced election, raise the data generation (`base`) to mark the other
+            // instances' data as obsolete. Comparing timelines would not be enough, because an
+            // instance that did not report may have a higher timeline than the new primary.
             self.base = new_base;
         }
         self.primary = Some(winner);

@@ -21,8 +21,8 @@ const RISK_WINDOW_US: u64 = 900_000_000;
 /// The result of an expired device request. Its effect is unknown, but nothing further is sent to
 /// the device.
 pub const EXPIRED: &str = "expired";
-/// The key of the memoized job value that names the advice rule, if such a rule recommended the
-/// job's device action.
+/// The key under which a job records the name of the advice rule that recommended its device
+/// action, if any. An advice rule suggests an action for a device's status.
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub struct PastDeviceAction {
     pub ended_us: u64,
     /// Wall-clock time of the end, for display.
     pub time: Time,
-    /// The advice rule that recommended this device action.
+    /// The name of the advice rule that recommended this action, based on the device's status.
     pub advice: Option<String>,
 }
 

@@ -11,8 +11,9 @@ use crate::config_validation::ConfigViolation;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 
-/// From this level on, an indeterminate job keeps a service lock only on the nodes whose result is
-/// unknown, and a command may leave processes running.
+/// From this feature level on, a job whose outcome is unknown keeps its lock on a service only for
+/// the nodes with an unknown command result. Also, a command may leave background processes running
+/// after it exits.
 pub const PER_NODE: u32 = 2;
 /// From this feature level on, the history has a second hash chain over record digests, and stores
 /// events as records.

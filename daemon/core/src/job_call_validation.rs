@@ -49,7 +49,7 @@ pub struct JobCallOptions {
 const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, \
                     not_before, start_within_s, base_revision, plan, confirm_within_s";
 
-/// One year.
+/// The upper limit of the call options that are durations in seconds: one year.
 const SECONDS_MAX: u32 = 31_536_000;
 
 fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError {

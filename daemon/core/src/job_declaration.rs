@@ -110,7 +110,7 @@ pub enum JobParamRedaction {
     Secret,
 }
 
-/// The values of its type that a parameter may have.
+/// A restriction on a parameter's values, in addition to its type.
 #[derive(Clone, Copy, Debug)]
 pub enum AllowedParamValues {
     Any,

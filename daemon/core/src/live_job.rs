@@ -196,7 +196,8 @@ impl Job {
         record.result.result_desc = error;
     }
 
-    /// Sets one member of the record's `result_plan`.
+    /// Sets one field of `result_plan`, a JSON object in the job's result. Creates the object if it
+    /// is missing.
     pub(crate) fn set_result_plan_field(&mut self, key: &str, value: Value) {
         self.record_mut().result.result_plan.get_or_insert_default()[key] = value;
     }

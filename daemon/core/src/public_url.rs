@@ -33,7 +33,8 @@ impl PublicUrl {
             return None;
         }
         let origin = format!("https://{}", authority.strip_suffix(":443").unwrap_or(&authority));
-        // Users tend to paste the console's own address.
+        // Strip a trailing `/console`, because users often paste the web console's address instead
+        // of the cluster's base URL.
         let prefix = path.trim_end_matches('/');
         let base = format!("{origin}{}", prefix.strip_suffix("/console").unwrap_or(prefix));
         Some(PublicUrl { host, origin, base })

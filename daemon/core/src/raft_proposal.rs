@@ -402,7 +402,7 @@ bodies! {
     Audit(Vec<AuditRecord>) = 9,
     /// Revokes a bearer token before it expires.
     Revoke(RevokeTokenProposal) = 10,
-    /// A migrated password hash is replaced after a login.
+    /// Replaces an imported legacy password hash with a stronger hash, after a successful login.
     Rehash(PasswordRehashProposal) = 11,
     /// Truncates the history below an index.
     Cut(TruncateHistoryProposal) = 12,

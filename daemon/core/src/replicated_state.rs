@@ -46,7 +46,8 @@ pub struct Member {
     pub key_hash: String,
     /// Whether the member is a voter.
     pub voter: bool,
-    /// Whether the member has no snapshot yet. Commits do not wait for such a member.
+    /// Whether the member has not received its first snapshot yet. A job reaches the stage
+    /// `committed` without waiting for such a member to apply its change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joining: bool,
     /// The log index at which the member was added; 0 for the cluster's first member.
@@ -188,7 +189,8 @@ pub struct State {
     pub config: ConfigTree,
     /// The configuration's revision.
     pub revision: u64,
-    /// The configurations that live jobs were planned against, with the number of such jobs.
+    /// The configuration snapshots that live jobs read, by revision. Each has a count of the jobs
+    /// that use it, and is dropped when that count reaches zero.
     pub bases: OrdMap<u64, (u32, ConfigTree)>,
     /// The raft members, by node id.
     pub members: OrdMap<u32, Member>,

@@ -13,7 +13,7 @@ use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "templates";
-/// The key under which a rollout records its [`TemplateRolloutScope`].
+/// The key under which a rollout job memoizes its [`TemplateRolloutScope`] in the replicated state.
 pub const SCOPE_KEY: &str = "rollout";
 /// The path prefix of template rollout locks. A job releases such a lock even if its outcome is
 /// unknown. This is safe, because each node serializes its own rollout steps, and a later rollout

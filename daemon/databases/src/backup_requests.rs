@@ -15,7 +15,8 @@ pub struct BackupStore {
     pub region: Option<String>,
     /// The server's CA certificate, in PEM.
     pub authority: Option<String>,
-    /// The access key and the secret key. Without them, the machine's role is used.
+    /// The S3 access key and secret key. If `None`, pgBackRest gets temporary credentials from the
+    /// machine's IAM role.
     pub keys: Option<(String, String)>,
 }
 

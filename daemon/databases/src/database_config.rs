@@ -33,7 +33,8 @@ pub struct DataVolumeConfig {
     /// The redundancy level. With 2 or more, each commit of a database on this volume waits for one
     /// standby.
     pub redundancy: u32,
-    /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
+    /// The owner's uid and gid. They are stored only for compatibility with the legacy ConfD API,
+    /// and are not applied to any file or process.
     pub owner: [u32; 2],
 }
 
@@ -64,7 +65,8 @@ pub struct DatabaseConfig {
     pub vacancies: usize,
     /// PostgreSQL's parameters.
     pub parameters: BTreeMap<String, String>,
-    /// The owner's uid and gid, as ConfD takes them. No file or process gets them.
+    /// The owner's uid and gid. They are stored only for compatibility with the legacy ConfD API,
+    /// and are not applied to any file or process.
     pub owner: [u32; 2],
     /// Seconds for which an active node may be offline before a reserve should replace it.
     pub volume_move_delay: u64,
@@ -84,7 +86,8 @@ impl DatabaseConfig {
     /// Checks that a `strict` database can have a standby for its commits to wait for.
     ///
     /// # Errors
-    /// No commit would ever end.
+    /// The database is `strict` but has fewer than 2 active nodes or a redundancy below 2, so every
+    /// commit would block forever.
     pub fn validate_strict_replication(&self, redundancy: u32) -> Result<(), String> {
         let count = self.active.len();
         if !self.strict || count >= 2 && redundancy >= 2 {
@@ -100,7 +103,8 @@ impl DatabaseConfig {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DatabasePasswords {
-    /// The first password of [`OWNER_ROLE`]. `None` after a restore without the cluster's keys.
+    /// The initial password of [`OWNER_ROLE`]. A password stored under `ADMIN_PASSWORD_KEY`
+    /// overrides it. `None` after a restore without the cluster's keys.
     pub admin: Option<String>,
     pub superuser: String,
 }

@@ -136,7 +136,9 @@ impl DatabaseFailoverController {
     }
 }
 
-/// The step that begins an election, if the primary is lost and the election can end.
+/// Returns the step that begins an election if the primary is deposed, failed or offline. For a
+/// failed or offline primary, every standby in `quorum` must be able to report its WAL position, so
+/// that the election can finish.
 fn begin_election(
     state: &DatabaseFailoverState,
     instances: &ObservedPostgresInstances,

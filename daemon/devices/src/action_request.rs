@@ -53,7 +53,8 @@ pub enum DeviceActionRequest {
     Cycle { down_s: u64, feeds: Vec<ResolvedPduOutlet> },
     /// Switches outlets on.
     Feed(Vec<ResolvedPduOutlet>),
-    /// Runs a site's program. `words` holds additional placeholder values.
+    /// Runs a site-defined program. `words` holds additional values for the placeholders in its
+    /// arguments.
     Program { program: SiteProgram, words: BTreeMap<String, String> },
     /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
     Slurm { change: SlurmDrainRequest, node: String, reason: String },

@@ -60,8 +60,9 @@ impl DeviceCheck {
     pub fn from_name(name: &str) -> DeviceCheck {
         let plain = SIMPLE_CHECKS.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
         let is_path = |path: &str| {
-            // Read-only users can supply these paths, so reject unsafe characters in addition to
-            // quoting.
+            // The path of a `df:` or `mount:` check becomes part of a shell command on the device,
+            // and read-only users can supply it. So reject unsafe characters, even though the path
+            // is also quoted.
             let is_odd = |c: char| c.is_control() || "'\"\\".contains(c);
             path.starts_with('/') && path.len() <= 255 && !path.contains(is_odd)
         };

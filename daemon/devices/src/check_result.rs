@@ -20,7 +20,7 @@ pub enum DeviceCheckFailureKind {
     Refused,
     /// The device's key or machine identity differs from the pinned value.
     Changed,
-    /// The check needs a login that did not work.
+    /// The check was skipped, because the login that it needs failed.
     Skipped,
     /// The probe ran out of time before the check finished.
     Late,

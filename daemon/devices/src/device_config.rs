@@ -189,7 +189,7 @@ pub struct BmcConnectionSettings {
     pub address: ValidatedNetworkAddress,
     /// The name of the BMC's credential.
     pub credential: Option<String>,
-    /// The id of the device among the BMC's systems.
+    /// The Redfish id of this device's `ComputerSystem`, for a BMC that manages several machines.
     pub system: Option<String>,
     /// The CA certificates that are trusted for the BMC, as PEM.
     pub authority: Option<String>,

@@ -136,7 +136,8 @@ pub struct DeviceCheckReport {
     pub state: Option<DeviceState>,
     /// The public keys that the device presented.
     pub pins: DeviceTrustPins,
-    /// The device's system; in a discovery, all systems.
+    /// The device's machine as its BMC describes it. A discovery scan lists every machine that the
+    /// BMC manages.
     pub systems: Vec<BmcSystem>,
     /// The credential that a discovered BMC accepted.
     pub credential: Option<String>,
@@ -186,7 +187,7 @@ pub struct BmcSystem {
     pub power: Option<String>,
     /// Redfish's health rollup.
     pub health: Option<String>,
-    /// The reset types that the BMC lists; only in a discovery.
+    /// The Redfish reset types that the BMC supports. Only a discovery scan sets this field.
     pub reset_types: Vec<String>,
     /// The machine's current stage in its power-on self-test (POST). Only polls made for a device
     /// action set this field.

@@ -97,7 +97,8 @@ impl DeviceRegistry {
             let entry = node.to_sealed_value();
             let login = DeviceCredential {
                 user: node.string_field("user").unwrap_or_default().to_owned(),
-                // The secret is missing after a restore without keys.
+                // The secret is missing if the cluster was restored without its encryption keys.
+                // Use an empty string in that case.
                 secret: sealed_ciphertext(&entry["secret"]).unwrap_or_default().to_owned(),
                 ipmi: entry["ipmi"] == true,
                 revision: node.revision(),

@@ -254,7 +254,8 @@ fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckRe
     row.insert("device".to_owned(), json!(device.target.name));
     row.extend((!why.is_empty()).then(|| ("why".to_owned(), json!(why.join("; ")))));
     if let Some(hold) = &device.entry.held {
-        // A site's check may have this name, and keeps its column.
+        // A site-defined check may also be named `held`. Do not overwrite its result with the
+        // device's reservation.
         row.entry("held").or_insert_with(|| json!(hold.to_string()));
     }
     row.extend((bad > 0).then(|| ("bad".to_owned(), json!(bad))));

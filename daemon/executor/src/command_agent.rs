@@ -325,7 +325,8 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
         )
     }
 
-    /// Whether State still awaits the command's result from this node.
+    /// Whether the command's job ended without the command's result, and the replicated state still
+    /// awaits that result from this node.
     fn is_in_doubt(&self, state: &State) -> bool {
         let (job, key) = &self.command_id;
         state.doubts.get(job).is_some_and(|doubt| {

@@ -220,9 +220,11 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
 pub enum CommandStartDecision {
     /// The caller writes the `intent` line, then starts the shim process that runs the command.
     Begin,
-    /// The key was used for a command with other arguments.
+    /// The journal already has a start attempt for this command key, with a different argument
+    /// digest.
     OtherArguments,
-    /// The journal knows the command already. [`CommandJournalSummary::status`] has its state.
+    /// The command must not be started, because its journal already has a start attempt, a refusal
+    /// or a damaged line. [`CommandJournalSummary::status`] returns the command's state.
     Known,
 }
 

@@ -42,8 +42,9 @@ pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberProgre
     progress.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
 }
 
-/// The log index of a job's change, while the job waits for the stage `committed`. `None` if the
-/// job has not ended, changed nothing, or is already committed.
+/// The log index of the config change of a job that has ended, but is not yet marked as
+/// `committed`. That mark is set after the wait for the other nodes to apply the change. `None` if
+/// the job has not ended, changed nothing, or is already marked.
 pub fn uncommitted_change_index(state: &State, id: &str) -> Option<u64> {
     state.live_job(id).filter(|job| job.has_ended())?.change_index
 }

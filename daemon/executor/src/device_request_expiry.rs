@@ -9,9 +9,9 @@ use tiebeam_core::live_job::JobNodeCommand;
 /// concurrent commands.
 const REQUESTS_MAX: usize = 128;
 
-/// The microseconds left in which a node may send a device request. The master's state and clock
-/// are used, because a node that was partitioned applies an old intent entry as if the entry were
-/// new.
+/// The time left for a node to send a device request, in microseconds. The caller must pass the
+/// master's state and clock. A node that catches up after a partition applies old log entries as if
+/// they were new, so its own state may not show that the request has expired.
 pub fn remaining_send_time_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open =
         state.jobs.get(&job).and_then(|job| job.unfinished_commands().find(|one| one.key == key));

@@ -32,7 +32,8 @@ pub enum NextCommandStep {
     /// The wait for the node timed out. The caller records the timeout under this key, so that
     /// later runs of the job function see it too, and then asks for the next action again.
     GiveUpNode(String),
-    /// The job function gets this refusal instead of a result.
+    /// The command is refused. The job function receives this reason instead of the command's
+    /// result.
     Refused(CommandGiveUpReason),
 }
 

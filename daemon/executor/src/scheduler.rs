@@ -16,7 +16,8 @@ use tiebeam_core::raft_proposal::{
 };
 use tiebeam_proto::time::Time;
 
-/// The longest delay before a change is marked as committed, in microseconds.
+/// The scheduler's wakeup interval while a config change waits to be marked as committed, in
+/// microseconds. It is also the delay before the next scan after overdue jobs were found.
 const COMMIT_EVERY_US: u64 = 20_000;
 /// The scheduler also polls at this interval, in microseconds, for the deadlines of waiting jobs.
 pub const POLL_INTERVAL_US: u64 = 1_000_000;

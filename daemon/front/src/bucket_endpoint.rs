@@ -57,7 +57,8 @@ pub(super) async fn handle_request(
         Err(error) => Err(error),
     };
     if body.is_arriving {
-        // Many clients read the response only after they have sent the whole file.
+        // Drain the rest of the upload, because many clients read the response only after they have
+        // sent the whole file.
         request_body::discard_up_to(&mut body.incoming, usize::MAX).await;
     }
     let mut response = render_reply(parts, reply);

@@ -1,4 +1,5 @@
-//! A request for the buckets as the daemon gets it, and the daemon's reply.
+//! The request and reply types that the HTTP endpoint of the file buckets exchanges with the
+//! daemon.
 
 use super::http_response::ByteStream;
 use super::request_body;
@@ -28,7 +29,7 @@ pub struct BucketRequest {
     /// not validated.
     pub path: String,
     pub credentials: Option<RequestCredentials>,
-    /// The scheme of the `Authorization` header, for the record.
+    /// The scheme of the `Authorization` header, for the job's history record.
     pub scheme: Option<&'static str>,
     /// Whether the request came to `files.listen`.
     pub is_bucketfs_port: bool,

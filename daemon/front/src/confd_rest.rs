@@ -68,7 +68,8 @@ fn parse_bare_request(value: Value) -> Result<(String, Params), RpcError> {
     let mut list = vec![job];
     match given {
         Some(kwargs) if matches!(method.as_str(), "job_start" | "job_exec") => list.push(kwargs),
-        // For a method that takes only a job's name, clients send an empty object.
+        // The other methods take only a job's name. Refuse their `params` only if it is a non-empty
+        // object, because clients send an empty one.
         Some(Value::Object(map)) if !map.is_empty() => {
             let error = RpcError::new(
                 ErrorCode::InvalidArguments,

@@ -15,8 +15,9 @@ use tiebeam_proto::limits::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of connections that are accepted over the limit, so that they can identify as cluster
-/// peers. It allows for all nodes at once, plus some clients that arrive in between.
+/// The number of extra connections that are accepted after the connection limit is reached, so that
+/// other cluster nodes can still connect. The reserve is large enough for all nodes at once, plus
+/// some clients that occupy a slot until they are rejected.
 const PEER_RESERVE_MAX: usize = 128;
 
 /// The limit on client connections. It leaves three eighths of the file descriptor limit to the

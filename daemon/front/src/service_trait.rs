@@ -159,7 +159,7 @@ pub enum LoginError {
     NoMaster,
 }
 
-/// The node that answers calls on replicated state.
+/// The location of the master, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MasterLocation {
     /// This node.
@@ -251,7 +251,7 @@ pub type SubscriberEventStream = BoxStream<'static, Value>;
 pub trait DaemonApiService: Send + Sync + 'static {
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
-    /// The node that answers calls on replicated state. Called once per request; must not block.
+    /// The location of the master, as this node knows it. Called once per request; must not block.
     fn master_location(&self) -> MasterLocation;
     /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to
     /// the master (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if
@@ -372,8 +372,9 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn console_cookie_name(&self) -> Option<String> {
         None
     }
-    /// Opens a console session. Returns a token that is valid only together with the page's key,
-    /// and the session details for the page.
+    /// Opens a web console session. `_key` is a secret that the browser page sends in a header with
+    /// each request. Returns the session token, which is valid only together with that key, and the
+    /// session details for the page.
     fn open_console_session(
         &self,
         _: WebConsoleLoginCredential,

@@ -1,9 +1,10 @@
 //! `/ws`: JSON-RPC 2.0 over a WebSocket, with subscriptions.
 //!
-//! The upgrade request is checked like any call for the master, but redirects to `wss:`. A session
-//! then has three tasks: a reader, a writer, and one that runs a bounded number of calls at a time.
-//! soketto handles the frames and `jsonrpc` the protocol, so a call behaves the same as over HTTP.
-//! `method_table` lists the differences from jsonrpsee's own server. Called by `request_router`.
+//! The upgrade request is authenticated and routed like an RPC call that needs the master, except
+//! that a redirect to the master uses the `wss:` scheme. A session then has three tasks: a reader,
+//! a writer, and one that runs a bounded number of calls at a time. soketto handles the frames and
+//! `jsonrpc` the protocol, so a call behaves the same as over HTTP. `method_table` lists the
+//! differences from jsonrpsee's own server. Called by `request_router`.
 
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::http_connection::HttpConnection;

@@ -42,7 +42,8 @@ pub(super) fn resolve_command_state(
     Ok(CommandState::Unknown { evidence })
 }
 
-/// The command's state; `None` if its shim vanished and the journal does not say so yet.
+/// The command's state according to its journal. Returns `None` if the shim (the command's
+/// supervisor process) has exited without a result and the journal has no `lost` line yet.
 fn state_from_journal(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,

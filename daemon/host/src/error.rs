@@ -36,7 +36,7 @@ pub enum CommandRunnerError {
         /// The limit.
         limit: usize,
     },
-    /// The key was used for a command with other arguments.
+    /// The job has already used this command key for a command with different arguments.
     #[error("command {key} of job {job} was started with other arguments")]
     OtherArguments {
         /// The job's id.

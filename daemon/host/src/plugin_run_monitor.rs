@@ -35,7 +35,8 @@ impl PluginRunMonitor {
         }))
     }
 
-    /// Kills the processes if a measurement is due and they have exceeded a limit.
+    /// Kills the plug-in's processes if they exceed their limit on memory or process count. Usage
+    /// is measured at most once per `MEASURE_INTERVAL`.
     pub fn enforce_limits(&mut self, tree: &ProcessTree) {
         if Instant::now() < self.measure_at {
             return;

@@ -29,7 +29,7 @@ pub(crate) struct PostgresRestartRequest {
     number: u64,
 }
 
-/// The end of an [`PostgresRestartRequest`].
+/// The result of a [`PostgresRestartRequest`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PostgresRestartResult {
     /// The node that won the database's most recent primary election.

@@ -7,7 +7,8 @@ use tiebeam_devices::hostlist;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, JobRecord};
 
-/// The limits keep a notification small enough for chats and for syslog.
+/// Maximum number of devices in a job's subject. This limit and the following ones keep a
+/// notification small enough for chat services and syslog.
 const DEVICES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
 const PATHS_SHOWN: usize = 3;
@@ -21,7 +22,8 @@ const DEVICE_ACTIONS: [&str; 3] = ["device_power", "device_reboot", "device_run"
 pub struct JobSubject {
     /// The names of devices.
     pub devices: Vec<String>,
-    /// The paths in the configuration or in a bucket, except the entries of `devices`.
+    /// The affected paths in the configuration or in a bucket. Changes to device entries are listed
+    /// in `devices` instead.
     pub paths: Vec<String>,
     pub database: Option<String>,
     /// The devices as a host list, or else the selectors that the caller gave.
@@ -115,7 +117,8 @@ fn map_keys(value: &Value) -> impl Iterator<Item = String> + '_ {
 
 fn changed_devices(change: &Change) -> Vec<String> {
     match Vec::from_iter(change.path.split('/'))[..] {
-        // The first device creates the whole section.
+        // Registering the first device creates the `devices` section, so the change has the
+        // section's path and the device names are the keys of its value.
         ["devices"] => change.value.iter().chain(&change.old).flat_map(map_keys).collect(),
         ["devices", name, ..] => vec![name.to_owned()],
         _ => Vec::new(),
@@ -134,7 +137,9 @@ fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> 
     if paths.is_empty() { Vec::from_iter(path_param) } else { paths }
 }
 
-/// The first entry of a section creates the section, so its change has the section's path.
+/// Returns the entry's path if the change sets a top-level config section to a single entry. Adding
+/// a section's first entry creates the section, so that change is recorded under the section's
+/// path.
 fn only_entry_of_section(change: &Change) -> Option<String> {
     let entries = change.value.as_ref().filter(|_| !change.path.contains('/'))?.as_object()?;
     let name = entries.keys().next().filter(|_| entries.len() == 1)?;

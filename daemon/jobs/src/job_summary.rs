@@ -9,7 +9,8 @@ use tiebeam_proto::timeline::rows;
 
 const LISTED_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 60;
-/// A job's target shows these parameters already.
+/// The parameters that are left out of a job's summary, because the `target` field of the job's row
+/// already shows them.
 const TARGET_PARAMS: [&str; 5] = ["devices", "device", "db_name", "path", "name"];
 
 pub(crate) fn describe_changes(changes: &[Change]) -> String {
@@ -20,8 +21,8 @@ pub(crate) fn describe_changes(changes: &[Change]) -> String {
     phrases.join("; ")
 }
 
-/// An addition is recorded at the topmost path that it created. This follows maps with one entry
-/// down to the value that the user has set.
+/// Narrows an addition to the value that the user set, by descending through maps that have a
+/// single entry. The history records an addition at the topmost config path that it created.
 fn innermost_addition(change: &Change) -> Change {
     let mut change = change.clone();
     while let (ChangeOp::Add, Some(Value::Object(map))) = (change.op, &change.value)

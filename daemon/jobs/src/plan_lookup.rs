@@ -21,9 +21,9 @@ pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>
     history.job_record(id).filter(|record| record.outcome == Some(Outcome::Ok)).filter(is_plan)
 }
 
-/// Returns the parameters of a plan's job that control how the plan is applied, such as `batch`.
-/// Only a dry run with `unseen: true` has such parameters, because a call that only plans rejects
-/// them.
+/// Returns the parameters in a plan's job record that control how the plan is applied, such as
+/// `batch`. Only a dry run with `unseen: true` (plan and apply in one call) has such parameters,
+/// because a call that only creates a plan rejects them.
 pub fn firmware_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
     record.parameters.iter().filter(|(name, _)| FIRMWARE_APPLY_PARAMS.contains(&name.as_str()))
 }

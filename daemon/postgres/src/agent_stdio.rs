@@ -32,7 +32,8 @@ impl AgentDaemonPipes {
         let (statuses, receiver) = sync_channel::<PostgresInstanceStatus>(4);
         std::thread::spawn(move || {
             for status in receiver {
-                // The write fails once the daemon is gone, and the agent goes on without it.
+                // Ignore write errors. Writing to standard output fails once the daemon has exited,
+                // and the agent must keep running.
                 let line = serde_json::to_string(&status).unwrap_or_default();
                 let _ = writeln!(std::io::stdout(), "{line}");
             }

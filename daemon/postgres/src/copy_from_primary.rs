@@ -1,4 +1,5 @@
-//! A standby's programs that connect to the primary: the readiness check, rewind and rebuild.
+//! Runs the programs with which a standby connects to the primary: `psql` to check that the primary
+//! is ready, and `pg_rewind` or `pg_basebackup` to copy its data.
 
 use crate::agent_stdio::AgentDaemonPipes;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
@@ -152,7 +153,8 @@ impl StandbyResync<'_> {
         pipes: &mut AgentDaemonPipes,
         interrupts: impl Fn(&PostgresAgentInput) -> bool,
     ) -> Result<(), StandbyResyncFailure> {
-        // The output goes to memory, because the reason for a failure may be a full disk.
+        // Capture the output in an in-memory file, so that the error message is kept even if the
+        // program fails because the disk is full.
         let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
         let mut output = File::from(output.map_err(format_path_error("run", name.as_ref()))?);
         let spawned = self.directory.lock.try_clone().and_then(|lock| {

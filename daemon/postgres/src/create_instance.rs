@@ -26,7 +26,8 @@ const SINGLE_USER_OPTIONS: [&str; 9] = [
 pub(crate) fn initdb(programs: &PostgresPrograms, data: &Path) -> Result<(), String> {
     let mut initdb = programs.command("initdb");
     initdb.arg("--pgdata").arg(data).args(["--username", SUPERUSER_ROLE, "--auth=reject"]);
-    // With the collation C, no upgrade of the C library can corrupt an index.
+    // Use the `C` locale. Its sort order does not depend on the C library's version, so a library
+    // upgrade cannot corrupt an index.
     initdb.args(["--data-checksums", "--encoding=UTF8", "--locale=C", "--no-instructions"]);
     run_checked_for_stdout(&mut initdb, "").map(drop).map_err(|error| format!("initdb: {error}"))
 }

@@ -185,7 +185,8 @@ fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 return Err(format_path_error("create", &path)(error));
             }
-            // A link is not followed, because the database's user may have put it there.
+            // Use `lchown`, which does not follow symlinks, because the database's system user may
+            // have placed a symlink at this path.
             _ => std::os::unix::fs::lchown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
                 .map_err(format_path_error("change the owner of", &path))?,
         }

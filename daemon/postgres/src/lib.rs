@@ -2,8 +2,8 @@
 //!
 //! In the mode [`AGENT`], the process runs one instance by the rules of `tiebeam_databases`. In the
 //! mode [`REQUEST`], it performs one request of a job and exits. It is a separate process because
-//! it runs as the database's system user, and because it must outlive the daemon. It sees no State
-//! and no cluster key. Errors are returned as text for the operator.
+//! it runs as the database's system user, and because it must outlive the daemon. It has no access
+//! to the replicated state or the cluster key. Errors are returned as text for the operator.
 
 mod agent;
 mod agent_stdio;

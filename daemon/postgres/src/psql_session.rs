@@ -99,9 +99,9 @@ pub(crate) enum PsqlSessionKind {
 
 impl PsqlSessionKind {
     /// Chooses the connection type. A replication connection is needed only to query a standby's
-    /// timeline. A writable primary does not need one. Neither does a standby whose
-    /// `application_name` includes the epoch, because it gets that name only on the epoch's
-    /// timeline.
+    /// timeline, so a writable primary does not need one. Neither does a standby whose
+    /// `application_name` includes the failover election's number (epoch). It gets that name only
+    /// once it is on the elected primary's timeline.
     pub(crate) fn for_settings(settings: &ReplicationSettings) -> PsqlSessionKind {
         let is_following = settings.upstream.is_some_and(|upstream| upstream.uses_epoch_name);
         if settings.is_open || is_following {

@@ -105,7 +105,8 @@ fn replication_parameters(
         (SETTINGS_PARAMETER, serde_json::to_string(settings).unwrap_or_default()),
     ]);
     if upstream.is_none() {
-        // A query on the standby must not delay the replay that an election waits for.
+        // A failover election waits for this standby to replay its WAL, so queries must not delay
+        // the replay.
         parameters.insert("max_standby_archive_delay", "0".to_owned());
         parameters.insert("max_standby_streaming_delay", "0".to_owned());
     }
@@ -150,9 +151,9 @@ pub(crate) fn write_config(
     ]);
     let chosen = input.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let own = own.iter().map(|(name, value)| (*name, value.as_str()));
-    // Always write the limits to the file, even with their defaults. If the server was started with
-    // a higher limit on its command line, PostgreSQL reports a pending restart only if the file
-    // also sets that limit.
+    // Always write `max_connections` and the other `LIMITS` parameters to the file, even with their
+    // defaults. If the server was started with a higher value on its command line, PostgreSQL
+    // reports a pending restart only if the file also sets that parameter.
     let limits = control_file::LIMITS.map(|(name, _, default)| (name, default));
     let defaults = DEFAULTS.into_iter().chain(limits);
     let lines = render_parameters(defaults.chain(chosen).chain(FIXED).chain(own));

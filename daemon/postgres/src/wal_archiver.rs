@@ -69,7 +69,8 @@ impl WalArchiveMode {
             String::from_iter(options.iter().map(|(name, value)| format!("{name}={value}\n")));
         let data = directory.data.display();
         replace_if_different(&config, &format!("[global]\n{lines}[{archive}]\npg1-path={data}\n"))?;
-        // Without the program the command fails, and the status shows that.
+        // If pgBackRest is not found, use its bare name. `archive_command` then fails, and the
+        // database's status reports the failing archiver.
         let program = find_pgbackrest(&input.settings).unwrap_or_else(|_| "pgbackrest".into());
         let command = format!(
             "{} --config={} --stanza={archive}",

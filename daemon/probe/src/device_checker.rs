@@ -25,7 +25,8 @@ static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
 static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
     ProbeResultCache::new();
 static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::new();
-/// The last known state of each device. A probe request that times out reports this state instead.
+/// The last known state of each device, and the time at which it was determined. A probe request
+/// reports this state if it times out before it can determine the current one.
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
 /// The time at which a poll last determined the device's state.

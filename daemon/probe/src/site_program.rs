@@ -26,7 +26,8 @@ pub async fn run_site_program(
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
     let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
-    // Placeholders such as the reason are caller input, so they must not inject options.
+    // Placeholder values come from the caller. Reject a value that would turn an argument into a
+    // command-line option.
     if argv
         .iter()
         .zip(&program.argv)

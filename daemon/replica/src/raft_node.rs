@@ -127,8 +127,9 @@ impl RaftNode {
             let last = last.index;
             return Err(RaftNodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
-        // The commit index is not synced, so it may be lower than the snapshot's index. Raft would
-        // panic in that case.
+        // The stored commit index may be outdated, because it is not always synced to disk. Raise
+        // it to the index that the log's conf changes prove to be committed, and at least to the
+        // snapshot's index. Raft panics if it is below the snapshot's index.
         let proven = conf_change_barrier::inferred_commit_index(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;

@@ -68,8 +68,9 @@ pub struct AuditEventContext {
     /// first of several identical events is recorded immediately. It is `None` if the cluster's
     /// feature level does not support immediate records.
     pub after: Option<u64>,
-    /// Whether the event's user exists. Such events are recorded by user even beyond the limit on
-    /// sources, so that a flood of requests cannot hide an attack on a real account.
+    /// Whether the event names an existing user. Such an event gets an audit record with the user's
+    /// name even if `SOURCES_MAX` is exceeded, so that a flood of requests cannot hide an attack on
+    /// a real account.
     pub is_user: bool,
 }
 
@@ -90,8 +91,8 @@ pub struct AuditBuffer {
     /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// The last time at which the sum of suppressed events was due. A flood keeps starting new
-    /// minutes in `minute_since_ms`, so the sum has a time of its own.
+    /// The last time at which the once-a-minute summary of `suppressed` events was due.
+    /// `minute_since_ms` cannot time the summary, because a flood of events keeps resetting it.
     sum_due_ms: u64,
     /// A summary of the events that got no audit record of their own: their number, the time of the
     /// first one, and the log index that was applied at that time.
@@ -213,8 +214,8 @@ impl AuditBuffer {
         is_admitted
     }
 
-    /// Takes the records whose 10 s window has ended. The sum of suppressed events is included once
-    /// a minute.
+    /// Takes the records whose 10 s aggregation window has ended. Once a minute, also returns a
+    /// record that counts the events which got no record of their own.
     pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AuditRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
         let sum_is_due = is_over(self.sum_due_ms, MINUTE_MS);

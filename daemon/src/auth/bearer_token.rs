@@ -24,8 +24,8 @@ pub const TTL_MAX_S: u64 = 24 * 3600;
 const TOKEN_BYTES_MAX: usize = 1024;
 /// The prefix of every token.
 const PREFIX: &str = "tb1.";
-/// The separator in the id of a console session's token. The id of the login's token comes before
-/// it, and the session's own id after it.
+/// The separator in the token id of a web console session, which has the form `<login token
+/// id>/<session id>`.
 const ID_SEPARATOR: char = '/';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -131,9 +131,9 @@ pub struct Authenticator {
     passwords: PasswordService,
     /// Successful password verifications.
     cache: VerifiedCredentialCache,
-    /// Recent logins that are already in the audit trail, and whose credentials accompany every
-    /// request. This is separate from `cache`, so that an entry can never count as a verified
-    /// password.
+    /// Recently audited logins by methods that send their credentials with every request, such as
+    /// client certificates. It keeps each request from being audited as a new login. It is separate
+    /// from `cache`, so that an entry can never count as a verified password.
     audited: VerifiedCredentialCache,
     throttle: Mutex<LoginThrottle>,
     /// Limits concurrent logins to file buckets. It is separate from `throttle`, so that bucket
@@ -517,8 +517,9 @@ impl Authenticator {
 
     fn spool_audit_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
-            // Store the log index `record.after` in the spool's row instead of in the record,
-            // because a record must not have this field below feature level 3.
+            // Pass the applied log index (`record.after`) to the spool separately, and clear it in
+            // the record. Below cluster feature level 3, an audit record must not contain this
+            // field.
             let after = record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,

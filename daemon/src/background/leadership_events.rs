@@ -86,8 +86,9 @@ impl LeadershipTracker {
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
-        // Do nothing until there is a master. Only a master records events, so an outage that ended
-        // before then would never get its `back` event.
+        // Do nothing until there is a master, so that the tracked outages are kept. Only a master
+        // records events, so an outage that was seen to end earlier would never get the `back`
+        // event that marks its end.
         if role.leader.is_none() || (role.leads && !is_master) {
             return;
         }

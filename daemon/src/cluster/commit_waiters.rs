@@ -43,7 +43,8 @@ impl ClusterWideApplyWaiters {
             None => BTreeMap::new(),
         };
         for (_, sender) in std::mem::replace(&mut waiting.by_index, later) {
-            // A waiter that timed out has already answered its caller.
+            // Ignore a failed send. It means that the waiter has timed out and dropped its
+            // receiver.
             let _ = sender.send(());
         }
     }

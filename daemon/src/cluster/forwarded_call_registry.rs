@@ -38,7 +38,8 @@ impl ForwardedCalls {
         Some(ForwardedCallGuard { calls: self, key })
     }
 
-    /// Cancels the wait of a member's call. Returns false if the call is not running, or not yet.
+    /// Makes a call that `member` forwarded stop waiting and return at once. Returns false if the
+    /// call has already ended or is not registered yet.
     pub fn cancel_call(&self, member: u64, number: u64) -> bool {
         let found = lock(&self.running).get(&(member, number)).cloned();
         // Cancel outside the lock, because it wakes the waiting task.

@@ -1,7 +1,7 @@
 //! Probes all devices at the interval of the setting `devices.probe_every_s`, for the metrics.
 //!
-//! The probe is the function of `device_status`, run without a record. Its results stay in the
-//! probe process's cache, from which the console's overview is served.
+//! Each round runs the job function of `device_status` without creating a history record. The
+//! results stay in the cache of the probe process, from which the web console's overview is served.
 
 use crate::engine::Engine;
 use crate::engine::device_states::{ProbedDeviceState, ProbedDeviceStates, is_in_maintenance};
@@ -15,7 +15,7 @@ use tiebeam_core::job_declaration::Params;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops.
+/// Periodically probes all devices while this node is the master. Runs until the node stops.
 pub async fn run_device_probe(engine: Arc<Engine>) {
     let mut last_start: Option<Instant> = None;
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {

@@ -5,18 +5,19 @@ use tiebeam_core::State;
 use tiebeam_core::device_action::device_action_lock;
 use tiebeam_devices::device_hold::DeviceHold;
 
-/// By the device's name.
+/// The last probed state of each device, by device name.
 pub type ProbedDeviceStates = BTreeMap<String, ProbedDeviceState>;
 
 pub struct ProbedDeviceState {
     /// Such as `up` or `off`.
     pub state: String,
-    /// A device that was probed in the middle of a restart may be up again long before the next
-    /// probe.
+    /// Whether the device was in maintenance when it was probed. If so, the metric `device_down`
+    /// omits it, because a device that was probed during a restart may be up again long before the
+    /// next probe.
     pub was_in_maintenance: bool,
 }
 
-/// Whether somebody holds the device, or a job acts on it.
+/// Whether the device has a hold (reservation), or a job has locked it for an action.
 pub fn is_in_maintenance(state: &State, device: &str) -> bool {
     DeviceHold::for_device(&state.config, device).is_some()
         || state.locks_held.conflicts_with_any(&[device_action_lock(device)])

@@ -79,7 +79,8 @@ pub struct Engine {
     pub host: LocalCommandRunner,
     /// The child process that polls devices.
     pub probe: probe_process::DeviceProbeProcessHandle,
-    /// Empty unless this node is the master and `devices.probe_every_s` is set.
+    /// The device states from the last periodic probe. `None` unless this node is the master and
+    /// `devices.probe_every_s` is set.
     pub device_states: arc_swap::ArcSwapOption<device_states::ProbedDeviceStates>,
     pub database_statuses: database_statuses::DatabaseStatusTable,
     /// This member's firmware images and bucket files.

@@ -4,8 +4,8 @@ use super::Engine;
 use crate::cluster::peer_rpc;
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 
-/// Proposes this node's own entry through the master. Returns false if the entry may not be in the
-/// log, so that the caller retries.
+/// Proposes this node's own entry through the master. Returns false if it is not certain that the
+/// entry reached the raft log. The caller should then retry.
 pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     if engine.is_master() {
         return engine.proposer.propose(body).await.is_ok();

@@ -68,7 +68,7 @@ struct PendingObservations {
 }
 
 enum ObservationSpoolWrite {
-    /// Append these lines, and signal the sender when they are durable.
+    /// Append these lines, and signal the oneshot channel once they are durable.
     Append(String, oneshot::Sender<()>),
     /// Replace the file's content with this string.
     Replace(String),

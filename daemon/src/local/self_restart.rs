@@ -1,5 +1,6 @@
 //! Restarts this daemon at a job's request. The daemon only exits, and systemd starts the currently
-//! installed program. This also works for the unprivileged unit.
+//! installed program. A restart therefore needs no root privileges, and also works under
+//! `tiebeamd-unprivileged.service`.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

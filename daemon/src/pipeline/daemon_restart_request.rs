@@ -7,7 +7,8 @@ use crate::local::self_restart;
 use tiebeam_jobs::environment_traits::DaemonProcessInfo;
 
 /// Returns a description of the daemon that runs on `node`, or `None` if the node does not respond.
-/// Each start of a daemon has its own run id. If that id equals `ending`, the daemon also restarts.
+/// Also asks that daemon to restart if `ending` equals its run id, which is different after each
+/// start.
 pub async fn query_or_restart_daemon(
     engine: &Engine,
     node: u32,

@@ -76,9 +76,9 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> 
     }
 }
 
-/// Proposes a database job's state change, and retries until the change is in the raft log. A
-/// duplicate entry has no effect. The change names the database's current epoch or restart number,
-/// and the first entry changes that number.
+/// Proposes a database job's state change, and retries until the change is in the raft log. A retry
+/// may log the change twice, which is harmless: the change is valid only for the database's current
+/// epoch or restart number, and applying the first entry changes that number.
 async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result<(), JobError> {
     while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
         if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {

@@ -202,12 +202,12 @@ fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
     Ok(sound)
 }
 
-/// Verifies the history's hash chain against the newest snapshot. The snapshot records which
-/// history records must exist, and the hash that precedes the first of them. Those records cannot
-/// merely be unwritten, because a snapshot is saved only after they are durable.
+/// Verifies the history's hash chain against the newest snapshot. The snapshot states which history
+/// records must exist, and the hash that precedes the first of them. A snapshot is saved only after
+/// those records are durable, so a crash cannot explain a missing one.
 ///
-/// A gap is not damage in a cluster of several nodes. The other nodes have the missing records, and
-/// the hashes on both sides of the gap authenticate them.
+/// A gap in the history does not count as damage in a cluster of several nodes. The other nodes
+/// have the missing records, and the hashes on both sides of the gap authenticate them.
 fn check_history(
     data: &Path,
     chain: Option<HistoryChainEnds>,

@@ -66,7 +66,7 @@ pub enum DevClusterError {
     /// The `--listen` address is not followed by enough consecutive addresses for the other nodes.
     #[error("--listen {0}: the nodes behind it need the addresses that follow")]
     Addresses(SocketAddr),
-    /// A file or process could not be handled.
+    /// An I/O operation on a file or child process failed. The string describes the operation.
     #[error("cannot {0}")]
     Io(String, #[source] std::io::Error),
     /// A file could not be written.
@@ -124,7 +124,8 @@ impl DevClusterFolder {
 impl Drop for DevClusterFolder {
     fn drop(&mut self) {
         if self.temporary {
-            // A leftover is harmless in the system's temporary directory.
+            // Ignore errors, because a directory left in the system's temporary directory is
+            // harmless.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }

@@ -77,8 +77,8 @@ impl PeerMessageHandler for PeerHandler {
                 None => tracing::warn!(from, "a node's report cannot be read"),
             },
             FRAME_HISTORIES => match DurableHistoryRangesReport::decode(&frame) {
-                // Accept the members' history ranges only from the current leader. A former
-                // leader's report may be stale.
+                // The frame lists the range of history records that each member has on disk. Accept
+                // it only from the current leader, because a former leader's report may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
                 Some(DurableHistoryRangesReport(held)) => {
                     drop(self.raft.send(RaftThreadMessage::DurableRanges(held)))

@@ -177,8 +177,9 @@ impl RaftEntryApplier {
         };
         batch_out.events.extend(self.new_master_event(entry));
         if proposal.is_some_and(|proposal| proposal.header.proposer != self.own) {
-            // Discard the locally measured elapsed time, because the other master's entry has
-            // already advanced the cluster clock.
+            // Another node proposed this entry as master, and the entry advances the cluster clock.
+            // Discard the elapsed time that this node has measured, so that it is not counted
+            // twice.
             self.elapsed.take_elapsed_us();
         }
         let (answer, effects) = match decode_role_change(entry) {

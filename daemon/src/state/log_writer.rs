@@ -21,8 +21,8 @@ pub enum LogWriterMessage {
     Compact(u64),
 }
 
-/// Idle time before the writer preallocates a spare segment. The delay exceeds the pause between
-/// two consecutive calls of a single client, so that preallocation delays no call.
+/// Idle time before the writer preallocates a spare log segment. It is longer than the pause
+/// between a client's back-to-back RPC calls, so that preallocation does not delay those calls.
 const IDLE_DELAY: Duration = Duration::from_millis(20);
 
 /// The maximum number of entries merged into one write, which bounds its buffer.

@@ -1,7 +1,9 @@
-//! The copies of the buckets' files for programs on this machine: `<files.folder>/buckets`.
+//! Manages `<files.folder>/buckets`, which holds copies of the buckets' files for other programs on
+//! this machine to read.
 //!
-//! A copy is written beside the buckets, synced, and renamed into place. So a reader sees the old
-//! file or the new one, also after a power cut. Only a bucket's own directory restricts access.
+//! A copy is written to the `.incoming` subdirectory, synced, and renamed into place, so a reader
+//! sees either the old file or the new one, even after a power cut. Access to a private bucket is
+//! restricted only by the mode of the bucket's top directory.
 
 use crate::crash_point::crash_point;
 use crate::file_store::read_dir_ignoring_errors;

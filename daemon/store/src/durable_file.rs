@@ -68,10 +68,11 @@ pub fn create_readable_dirs(path: &Path) -> io::Result<()> {
         .try_for_each(|folder| ensure_dir(folder, 0o755).map_err(|it| it.source))
 }
 
-/// Writes a file that must not exist yet.
+/// Durably writes a file that must not exist yet.
 ///
 /// # Errors
-/// The file exists (see `DurableFileWriteError::already_exists`), or a step of the sequence failed.
+/// The file exists (see `DurableFileWriteError::already_exists`), or a write, sync or rename
+/// failed.
 pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableFileWriteError> {
     if path.symlink_metadata().is_ok() {
         return Err(io_error("make", path)(io::ErrorKind::AlreadyExists.into()));
@@ -79,10 +80,12 @@ pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Durab
     replace_atomically(path, bytes, mode)
 }
 
-/// Writes a file, in place of an older one if there is one. Readers see the old bytes or the new.
+/// Durably writes a file, replacing any existing one. Readers see either the old or the new
+/// content.
 ///
 /// # Errors
-/// A step of the sequence failed; the old file is then still there.
+/// A write, sync or rename failed. The old file is then unchanged, unless only the final sync of
+/// the directory failed.
 pub fn replace_atomically(
     path: &Path,
     bytes: &[u8],

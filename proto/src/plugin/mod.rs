@@ -196,7 +196,8 @@ pub struct ProgramResult {
     /// Warnings for the caller.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// A merge patch (RFC 7396) for `app/NAME`.
+    /// A JSON merge patch (RFC 7396) for `app/NAME`, the plug-in's own part of the cluster
+    /// configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merge: Option<Map<String, Value>>,
     /// The key path of each value in `merge` that contains a secret. The node that ran the program

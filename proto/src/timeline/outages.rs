@@ -8,7 +8,8 @@ use crate::time::Time;
 /// to be running.
 const LAST_ALIVE_PREFIX: &str = ", last there at ";
 
-/// Maximum time between the first contact with a starting node and its start event.
+/// Maximum delay from the moment at which a restarting node responds again to its `started` event.
+/// Within this delay, both count as the end of the same outage.
 const START_LAG_US: i64 = 3_000_000;
 
 /// A period in which a node was unavailable.
@@ -77,8 +78,9 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
             "master" => {
                 end_outage(&mut all, node, time);
                 if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
-                    // If the previous master restarted after the last election, attribute this
-                    // change of master to that restart's outage.
+                    // If the previous master restarted since the preceding election, that restart
+                    // caused this change of master. Add the new master to that outage instead of
+                    // starting another outage.
                     let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
                     match last_outage(&mut all, before).filter(is_cause) {
                         Some(outage) => outage.heir = Some((node, time)),

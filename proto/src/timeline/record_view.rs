@@ -174,7 +174,8 @@ impl Seen {
         serde_json::from_slice(canonical).unwrap_or_default()
     }
 
-    /// The end time, by the reporting node's clock.
+    /// The record's uncorrected timestamp. For a job it is the end time, or the submission time if
+    /// the job has not ended.
     pub fn at(&self) -> Time {
         self.stages.finished.or(self.stages.submitted).unwrap_or(self.time)
     }

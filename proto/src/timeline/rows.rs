@@ -92,7 +92,8 @@ pub fn folds(last: &Row, row: &Row) -> bool {
         && (&last.who, &last.what, &last.text) == (&row.who, &row.what, &row.text)
 }
 
-/// A note that lists the masters of a job, if the master changed while it ran.
+/// A note that lists the nodes that were master while the job ran. Returns `None` if the master did
+/// not change.
 fn describe_master_changes(
     job: &Placed,
     elections: &[(Time, u32)],

@@ -196,7 +196,8 @@ fn alias_expansion_cost(node: &Node) -> usize {
     }
 }
 
-/// The levels below a node. An alias adds them to its own depth.
+/// The number of nesting levels below a node, which is 0 for a scalar. An alias to the node nests
+/// that many levels deeper than the alias's own position.
 fn nesting_depth(node: &Node) -> usize {
     let below = match &node.content {
         Content::Scalar { .. } => None,

@@ -71,7 +71,8 @@ impl CliJobParamValue {
     /// Returns the value without coercion. `name` is used in the error message.
     ///
     /// # Errors
-    /// The value cannot be represented as it was typed.
+    /// The value that the user entered cannot be represented in JSON, such as an integer with 25
+    /// digits.
     pub fn into_value(self, name: &str) -> Result<Value, CliError> {
         match self.error {
             Some(reason) => Err(CliError::usage(format!("`{name}`: {reason}"))),

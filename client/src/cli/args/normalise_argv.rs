@@ -24,7 +24,7 @@ const CONFD_CLIENT: &str = "confd_client";
 /// Rewrites the arguments into the form that clap parses.
 ///
 /// # Errors
-/// An argument is no UTF-8.
+/// An argument is not valid UTF-8.
 pub fn normalise_arguments(
     arguments: impl IntoIterator<Item = OsString>,
     root: &clap::Command,

@@ -45,7 +45,8 @@ fn json_pointers_to_strings(job: &JobDescription, name: &str, declared: &Paramet
 /// Converts the parameters to their declared types, and returns the JSON `params` to send.
 ///
 /// # Errors
-/// A value cannot be represented as typed, and the job does not accept a string for it.
+/// A value that the user entered cannot be represented in JSON, and the job does not accept a
+/// string for it.
 pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<Value, CliError> {
     let mut params = Map::new();
     for (name, given) in given {

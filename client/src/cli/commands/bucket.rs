@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// Upload, download, list and delete the files that every node keeps
 ///
-/// A file is written BUCKET/PATH. `tiebeam exec bucket_add` creates a bucket.
+/// Name a file in the cluster as BUCKET/PATH. `tiebeam exec bucket_add` creates a bucket.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "bucket", verbatim_doc_comment)]
 pub struct BucketCommand {

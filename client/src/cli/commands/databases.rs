@@ -18,8 +18,8 @@ const COLUMNS: [&str; 8] =
 
 /// List the databases with their primary, standbys and worst problem
 ///
-/// The state is running (it takes writes), startup (it should, and does not), shutdown or setup
-/// (stopped). `tiebeam exec db_info db_name: NAME` has the details.
+/// The state is running (accepts writes), startup (should accept writes but does not), shutdown
+/// (stopping) or setup (stopped). `tiebeam exec db_info db_name: NAME` has the details.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "databases", verbatim_doc_comment)]
 pub struct DatabasesCommand {

@@ -31,13 +31,15 @@ const NAMED_MAX: usize = 4;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "devices", verbatim_doc_comment)]
 pub struct DevicesCommand {
-    /// Names, ranges, group:G, LABEL=VALUE, group:sinfo (default: all)
+    /// Names, ranges, group:GROUP, LABEL=VALUE, or group:sinfo for devices with a Slurm reason
+    /// (default: all)
     #[arg(value_name = "DEVICES")]
     devices: Vec<String>,
     /// The columns, separated by commas; `tiebeam help device_status` lists them
     #[arg(long, value_name = "CHECKS")]
     checks: Vec<String>,
-    /// Only rows whose cell is one of these values, or '<1', '>8', '~text'
+    /// Only rows where CHECK has one of these values (state=hung,off) or matches '<1', '>8' or
+    /// '~text'
     #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = parse_where_condition)]
     conditions: Vec<(String, Value)>,
     /// Also show devices that have no problems

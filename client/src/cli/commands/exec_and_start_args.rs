@@ -40,7 +40,7 @@ pub struct JobInvocationArgs {
     /// Begin at this time: 2026-11-22T01:00:00+01:00
     #[arg(long, value_name = "TIME")]
     pub not_before: Option<String>,
-    /// Give up if the job cannot begin within this many seconds of that time [default: 3600]
+    /// Give up if the job cannot begin within this many seconds after --not-before [default: 3600]
     #[arg(long, value_name = "SECONDS", requires = "not_before")]
     pub start_within: Option<u64>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m

@@ -14,12 +14,12 @@ use crate::{EventFilter, JobsFilter};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Follow a job to its end, or everything that happens
+/// Follow a job to its end, or follow the cluster's events
 ///
-/// With an id: prints each stage and command as it comes, and what commands print while they run
-/// on any node (only the end of a burst), with a progress bar on a terminal, then the job's output;
-/// exits as `exec` does. Without: prints events until interrupted; with --since it first prints
-/// what came after that cursor. With -j: one JSON object per line.
+/// With an id, prints the job's stages, its commands and their live output from any node, then the
+/// job's output, and exits as `exec` does. If a command prints a lot at once, only the last part is
+/// shown. A terminal also gets a progress bar. Without an id, prints events until interrupted,
+/// starting after the --since cursor if one is given. With -j, prints one JSON object per line.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "follow", verbatim_doc_comment)]
 pub struct FollowCommand {
@@ -29,7 +29,7 @@ pub struct FollowCommand {
     /// List child jobs even when the output is piped
     #[arg(long)]
     parts: bool,
-    /// Follow your newest job that is not a read
+    /// Follow your newest job that is not read-only
     #[arg(long, conflicts_with_all = ["job", "all", "kinds", "since"])]
     last: bool,
     /// Show events of all jobs that you may see, not only your own

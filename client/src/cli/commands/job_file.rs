@@ -16,7 +16,7 @@ use tiebeam_proto::ErrorCode;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "file", verbatim_doc_comment)]
 pub struct PrintJobFileCommand {
-    /// The job (default: your newest job that is not a read)
+    /// The job (default: your newest job that is not read-only)
     #[arg(value_name = "ID")]
     job: Option<String>,
     /// Print the full output of this command, named as in the job's record, e.g. run-n11

@@ -125,13 +125,14 @@ fn is_truncated(output: &Value) -> bool {
     }
 }
 
-/// On a terminal, and without a chosen format, renders the outputs of programs as text.
+/// Renders the output of the programs that a job ran on nodes or devices as plain text. Returns
+/// `None` for any other job output, in a pipe, or with `-j` or `--output`.
 fn render_program_outputs(result: &ResultObject, session: &mut CliSession) -> Option<String> {
     if !session.screen.terminal || session.screen.json || session.options.output.is_some() {
         return None;
     }
     let results = program_output::program_results(result.result_output.as_ref()?)?;
-    // Without the list, nodes are shown by their ids.
+    // Fetch the node names for the headings. If the call fails, the headings show node ids instead.
     let call = serde_json::json!(["node_list", {"volatile": true}]);
     let nodes = session.client().ok().and_then(|client| client.call("job_exec", call, true).ok());
     let nodes = &nodes.unwrap_or_default()["result_output"];

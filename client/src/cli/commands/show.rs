@@ -21,7 +21,7 @@ const OUTPUT_LINES: usize = 20;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "show", verbatim_doc_comment)]
 pub struct ShowJobCommand {
-    /// The job (default: your newest job that is not a read)
+    /// The job (default: your newest job that is not read-only)
     #[arg(value_name = "ID")]
     job: Option<String>,
     /// List child jobs even when the output is piped

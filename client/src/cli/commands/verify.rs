@@ -12,11 +12,11 @@ use std::path::PathBuf;
 
 /// Verify a directory of job files offline, without a daemon or a key
 ///
-/// Follows the chain of hashes through every `chain.jsonl` below DIR, re-hashes every job file
-/// that is there, and counts those that were pruned. Where a job file is gone, the second chain of
-/// `proof.jsonl` still binds it. Checking a directory cannot detect a truncated end or a
-/// rewritten chain, so compare the chain heads with those recorded elsewhere. Exit status
-/// 1 if any check fails.
+/// Follows the hash chain through every `chain.jsonl` below DIR, re-hashes every job file that is
+/// there, and counts those that were pruned. A second hash chain, in `proof.jsonl`, can be
+/// recomputed even where a job file is gone. Checking a directory cannot detect a truncated end or
+/// a rewritten chain, so compare the chain heads with those recorded elsewhere. Exit status 1 if
+/// any check fails.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "verify", verbatim_doc_comment)]
 pub struct VerifyJobFilesCommand {

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "what-happened", verbatim_doc_comment)]
 pub struct WhatHappenedCommand {
-    /// What it is about, e.g. app/web, n12, alice, a database or 11.951
+    /// A configuration path, node, user, database or job id, e.g. app/web, n12, alice or 11.951
     #[arg(value_name = "ABOUT")]
     about: Option<String>,
     /// Only what happened at this time or later: 2h, yesterday, "2026-12-22 14:30", or RFC 3339

@@ -1,10 +1,12 @@
-//! Prints the outputs of programs on a terminal as plain text, each below its node or device.
+//! Renders the result of a job that ran a program on several nodes or devices. On a terminal, each
+//! program's output appears as plain text below the name of its node or device.
 
 use super::output_settings::{OutputSettings, colour_for_status};
 use serde_json::{Map, Value};
 use tiebeam_proto::natural;
 
-/// The keys that this form shows or makes needless. A result with another key is printed as YAML.
+/// The result fields that the plain-text rendering shows or can safely omit. If a result has any
+/// other field, the job's output is printed as YAML instead.
 const KNOWN_KEYS: [&str; 8] =
     ["output", "result", "status", "output_bytes", "truncated", "evidence", "error", "by"];
 

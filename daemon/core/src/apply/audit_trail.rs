@@ -34,7 +34,8 @@ impl HistoryChainEnds {
 }
 
 impl ApplyContext {
-    /// Adds this entry's index to the job's record, for the entry that submits or ends the job.
+    /// Adds this entry's raft log index to the job's record. Call it for the entries that submit
+    /// and end the job.
     pub(super) fn add_log_index_to_job_record(&self, job: &mut Job) {
         if self.records_index && job.record.log.last() != Some(&self.index) {
             job.record_mut().log.push(self.index);

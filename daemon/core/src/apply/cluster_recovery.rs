@@ -221,8 +221,9 @@ impl State {
         }
     }
 
-    /// Ends the jobs that cannot continue. Applied changes are committed without waiting for other
-    /// nodes. After a restore, waiting jobs are cancelled and running jobs become indeterminate.
+    /// Ends the jobs that cannot continue after a recovery or restore. Jobs that only wait for
+    /// other nodes to apply their change move to the stage `committed` immediately. After a
+    /// restore, waiting jobs are also cancelled, and running jobs end as indeterminate.
     fn end_jobs_after_recovery(&mut self, entry: &mut ApplyContext, new: &ClusterRecoveryParams) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();

@@ -294,8 +294,8 @@ fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
     top
 }
 
-/// Drops the credentials, join tokens and permits of deleted accounts. An account also counts as
-/// deleted if a rollback gives its name to a different account.
+/// Drops the credentials, join tokens, API tokens and permits of deleted users. A user also counts
+/// as deleted if the name remains but its user id changes, as can happen in a rollback.
 fn purge_deleted_accounts(before: &ConfigTree, pending: &mut StagedStateChanges) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");

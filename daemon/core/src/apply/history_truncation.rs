@@ -3,7 +3,7 @@
 //!
 //! A full tree is a separate record. It directly follows the record of the job that created the
 //! revision, so it can be found at the next record index without a lookup table. Until the tree is
-//! archived, State retains it like the configuration that a running job is based on.
+//! archived, State holds a reference to it through `retain_base_config`.
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;

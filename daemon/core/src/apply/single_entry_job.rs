@@ -213,7 +213,8 @@ impl State {
     }
 }
 
-/// Builds the entry in a record's commands that represents the configuration change itself.
+/// Builds the pseudo-command `config_change`, which represents the job's configuration change in
+/// the command list of its record.
 fn config_change_pseudo_command(job: &Job, time: Time) -> CommandRecord {
     CommandRecord {
         name: "config_change".to_owned(),

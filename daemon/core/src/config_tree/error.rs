@@ -19,7 +19,7 @@ pub enum ConfigTreeError {
     /// The tree would be too deep.
     #[error("{0} is nested deeper than {max} levels", max = CONFIG_LIMITS.2)]
     TooDeep(ConfigPath),
-    /// A map has an empty name or one with a control character.
+    /// A key in a map is empty or contains a control character.
     #[error("a name below {0} is empty or holds a control character")]
     BadName(ConfigPath),
     /// The root cannot be a value or be removed.

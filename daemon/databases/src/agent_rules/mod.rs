@@ -108,7 +108,8 @@ struct PostgresAgentEpochState {
     /// The primary's WAL position that this standby must replay before its possibly stale data is
     /// trusted again.
     catch_up_lsn: Option<u64>,
-    /// The last value of the replay's progress, and since when it has been unchanged.
+    /// The last observed progress of WAL replay, and the time in milliseconds since which it has
+    /// not changed.
     stalled_since: Option<(u64, u64)>,
     primary_ready_since_ms: Option<u64>,
 }
@@ -215,8 +216,9 @@ impl PostgresAgentStateMachine {
         !seen.is_stopped() && (self.metadata.is_promoted || has_left_recovery)
     }
 
-    /// Whether a primary without a master should stop. Stopping frees its waiting clients, and is
-    /// not needed for safety.
+    /// Whether a primary that has lost contact with the cluster's master, and cannot acknowledge
+    /// commits, should stop. Stopping disconnects the clients whose commits are blocked. It is not
+    /// needed for safety.
     fn must_fence_isolated_primary(&self, seen: &PostgresAgentObservation) -> bool {
         let lacks_standby = seen.settings.synchronous != SynchronousStandbyNames::Off
             && seen.now_ms - self.standby_seen_ms >= FENCE_AFTER_MS;

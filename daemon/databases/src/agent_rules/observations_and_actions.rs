@@ -45,7 +45,8 @@ pub struct ConnectedStandby {
     /// The election epoch in the standby's `application_name`, if the name contains one.
     pub epoch: Option<u32>,
     pub is_streaming: bool,
-    /// Whether the standby can release a waiting commit.
+    /// Whether the standby is synchronous, so that its acknowledgement lets a waiting commit
+    /// complete.
     pub is_synchronous: bool,
     pub flushed_lsn: u64,
 }

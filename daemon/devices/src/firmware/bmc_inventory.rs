@@ -83,7 +83,7 @@ pub struct FirmwareInventoryItem {
     pub version: String,
     /// Whether the BMC says that it cannot update the item.
     pub is_fixed: bool,
-    /// Whether the item belongs to all systems of a BMC that has several.
+    /// Whether the component is shared by all machines of a BMC that manages several.
     pub is_shared: bool,
 }
 

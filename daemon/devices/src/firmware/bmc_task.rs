@@ -36,7 +36,8 @@ pub struct BmcTask {
     /// Whether the task stopped in a state that Tiebeam does not recognise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unclear: bool,
-    /// Whether the image runs only after the machine has lost its standby power.
+    /// Whether the new firmware becomes active only after an AC power cycle, which also cuts the
+    /// machine's standby power.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_ac_cycle: bool,
     /// Whether this task represents the status of the BMC's update service. That status does not

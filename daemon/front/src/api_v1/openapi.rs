@@ -74,7 +74,8 @@ fn operation_object(route: &Route, success: &str) -> Value {
     json!({"summary": route.summary, "parameters": parameters, "responses": responses})
 }
 
-/// The route `/advice` takes one device in `h`, and the others take any selectors there.
+/// The JSON Schema of a route's query parameter. The parameter `h` is a single device name on the
+/// route `/advice`, and accepts device selectors on all other routes.
 fn query_param_schema(route: &Route, name: &str) -> Value {
     param_schema(if route.path == "/advice" && name == "h" { "tc_worker_id" } else { name })
 }

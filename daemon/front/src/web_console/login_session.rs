@@ -1,5 +1,6 @@
-//! The console's login, which needs both a token in a cookie and the page's key in a header. A page
-//! from another origin cannot send both.
+//! The web console's login sessions. A request must carry both the session token in a cookie and a
+//! secret key in a header. Only the console's own pages have that key, so a page from another
+//! origin cannot use the session.
 
 use crate::http_connection::HttpConnection;
 use crate::http_response::{self, HttpResponse};

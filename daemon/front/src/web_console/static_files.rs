@@ -52,8 +52,8 @@ pub async fn serve_file(path: &str) -> HttpResponse {
     }
 }
 
-/// The way from a page up to `/console/`. The page loads its files by relative URLs, because a
-/// reverse proxy may have removed a prefix from the path.
+/// The relative URL from `page` to `/console/`, such as `../../`. The page loads its files by
+/// relative URLs, because a reverse proxy may have removed a prefix from the path.
 fn relative_path_to_root(page: &str) -> String {
     "../".repeat(page.matches('/').count().saturating_sub(2))
 }

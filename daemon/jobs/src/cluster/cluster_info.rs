@@ -65,7 +65,8 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
     }))
 }
 
-/// The unconfirmed changes of the jobs that the caller may see.
+/// The config changes that were made with `confirm_within_s` and still await confirmation. Only
+/// changes from jobs that the caller may see are listed.
 fn unconfirmed_changes(run: &Run) -> Vec<Value> {
     let state = run.state();
     let changes = state.unconfirmed.values();

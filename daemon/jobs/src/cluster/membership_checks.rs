@@ -21,7 +21,8 @@ use tiebeam_proto::RpcError;
 pub(crate) const VOTERS_MAX: usize = 7;
 /// Maximum number of learners. Each costs the master one replication stream.
 pub(crate) const LEARNERS_MAX: usize = 64;
-/// Joining nodes become voters by default up to this number. Further voters need an explicit role.
+/// A joining node becomes a voter by default while the cluster has fewer voters than this. After
+/// that it becomes a voter only if that role is requested.
 pub(crate) const DEFAULT_VOTERS: usize = 3;
 /// The largest node id. A raft id has 48 bits for the node id, but the name in a node's certificate
 /// has less room.

@@ -143,7 +143,8 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
     let term = run.raft_term();
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
-            // The time for a switchover does not count against `timeout_s`.
+            // Move database primaries off the node before reading the start time, so that the
+            // switchover does not count against `timeout_s`.
             if let Some(databases) = databases_to_switch_over(run, node) {
                 databases.move_primaries_away(next).await?;
             }

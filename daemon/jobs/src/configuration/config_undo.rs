@@ -86,8 +86,9 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     rollback_writes::finish_rollback(&run, left_out)
 }
 
-/// The paths to revert, in the order of the sections. A user and a certificate are reverted only as
-/// a whole.
+/// The config paths to revert, sorted in the order in which config sections are rolled back. A
+/// change within a user's entry reverts that whole entry, and a change to the certificate or its
+/// key reverts the whole `ssl` section.
 fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
     let changed = changes.iter().map(|change| ConfigPath::from_unchecked(&change.path));
     let revert_unit = |at: ConfigPath| -> ConfigPath {

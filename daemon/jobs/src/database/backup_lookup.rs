@@ -46,7 +46,7 @@ pub(super) fn find_online_database_node(
     node.ok_or_else(|| JobError::Declined(format!("no node of {} is online", database.name)))
 }
 
-/// Lists one volume, and fails if its store cannot be read.
+/// Asks `node` to list the backups on one remote volume. Fails if the node cannot read the volume.
 pub(super) async fn list_backups_on_volume(
     run: &Run,
     node: u32,

@@ -32,7 +32,8 @@ pub(super) struct DatabaseSeedNode {
 }
 
 impl DatabaseSeedNode {
-    /// The first active node whose instance has stopped.
+    /// Chooses the node that builds the new data directory. It is the first node in the database's
+    /// `active` list whose PostgreSQL instance has stopped. Declines the job if there is none.
     pub(super) fn choose(
         database: &DatabaseHandle<'_>,
         health: &DatabaseHealth,

@@ -128,8 +128,9 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         parameters: database.tuning_parameters(),
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
-        // Clean up, but ignore cleanup errors so that the original error is reported. The
-        // `problems` list shows anything that is left behind.
+        // Remove the partly created database. Ignore cleanup errors, so that the original error is
+        // reported. Anything that is left behind is later reported under `problems`, in the
+        // cluster's or the database's status.
         let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
         let _ = db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await;

@@ -1,4 +1,4 @@
-//! `db_failover`: begins an election by hand, and waits for its winner.
+//! `db_failover`: manually starts an election of a database's primary, and waits for the winner.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::{db_create, db_set};

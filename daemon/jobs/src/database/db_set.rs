@@ -84,8 +84,9 @@ fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
     serde_json::from_value(json!(config)).unwrap_or_default()
 }
 
-/// Checks that the fields in `expected` are unchanged, and repeats the checks of the port and of
-/// `strict`. Another job may have changed the configuration since the parent job checked it.
+/// Checks that the fields in `expected` are unchanged, that no other database has taken the port,
+/// and that strict replication, if enabled, still has enough nodes. Another job may have changed
+/// the configuration since the parent job checked it.
 fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
     run.last_change_revision(&path(&[SECTION]));
     run.last_change_revision(&path(&[VOLUMES_SECTION]));

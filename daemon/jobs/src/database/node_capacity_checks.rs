@@ -72,9 +72,9 @@ pub(super) fn database_using_port<'a>(
     databases.values().find(has_port).map(|other| other.name.as_str())
 }
 
-/// Removes from `ports`, on which nothing listens, the ports that are assigned to a stopped
-/// database on this node. Declines the job if none is left. `given` is the port that the caller
-/// requested, if any, for the error message.
+/// Returns the `ports` that are not assigned to a database on this node. The caller has checked
+/// that nothing listens on them, but that check misses stopped databases. Declines the job if no
+/// port is left. `given` is the port that the user requested, if any, for the error message.
 pub(super) fn unused_ports(
     requester: &VolumeOperationClient<'_>,
     node: u32,

@@ -195,7 +195,8 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     Ok(fields)
 }
 
-/// The new value of the field `after`, if the call skips messages.
+/// Returns the history index in the parameter `skip` if it is ahead of the feed's cursor. The index
+/// is stored in the feed's field `after`, and the feed then sends only later records.
 fn skip_position(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
     let Some(last) = params.get("skip").and_then(Value::as_u64) else { return Ok(None) };
     if last > state.chain.index {
@@ -205,8 +206,9 @@ fn skip_position(state: &State, params: &Params) -> Result<Option<u64>, RpcError
     Ok(Some(last).filter(|last| *last > state.feed_cursor(feed_config::feed_name_param(params))))
 }
 
-/// The new value of the field `what`, or null to keep the stored one. `parts` outlasts a new filter
-/// that does not mention it.
+/// Returns the record filter to store in the feed's field `what`, or null to keep the stored
+/// filter. If the new filter omits `parts` (whether child jobs get their own messages), the stored
+/// value of `parts` is kept.
 fn filter_to_store(state: &State, params: &Params, form: FeedFormat) -> Result<Value, RpcError> {
     let mut what = params.get("what").cloned().unwrap_or_default();
     if state.feature_level < feature_level::FEED_PARTS {

@@ -102,8 +102,8 @@ pub const ACT: JobDeclaration = JobDeclaration {
     ..JobDeclaration::ACT
 };
 
-/// The device action parameters of all firmware jobs. They classify each job as a restart, because
-/// the requests of a restart are never sent by the cluster node that runs on the affected machine.
+/// The device action parameters of all firmware jobs. They classify each job as a restart, so that
+/// a cluster node that runs on the affected machine is never chosen to send the job's requests.
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),

@@ -7,7 +7,8 @@ use crate::job_summary::{describe_changes, describe_params};
 use serde_json::{Value, json};
 use tiebeam_proto::timeline::narrowed;
 
-/// Leaves rows of other kinds unchanged. A non-empty `path` limits the summary to changes there.
+/// Adds a job's outcome, target and summary to its timeline row. Rows that are not jobs stay
+/// unchanged. If `path` is not empty, the summary covers only the changes at that config path.
 pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     let job = row["job"].as_str().filter(|_| row["kind"] != "event");
     let Some(record) = job.and_then(|job| run.history().job_record(job)) else { return };

@@ -113,8 +113,8 @@ impl PostgresAgent {
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
-        // Skip crash recovery if the data is stale, which a raft id of 0 marks. Recovery would
-        // write WAL on a timeline that another primary has continued.
+        // Skip crash recovery if the data is stale, which the metadata records as a raft id of 0.
+        // Recovery would write WAL on a timeline that another primary has continued.
         let is_stale = self.rules.metadata.raft_id == 0;
         if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
             crash_recovery::run(&self.directory, &self.programs, pipes);

@@ -29,7 +29,8 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
 use tiebeam_databases::agent_rules::{PostgresAgentStateMachine, PostgresDataMetadata};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The poll interval for [`CHANGE_DURATION`] after an action or a new input.
+/// The shorter poll interval that applies for [`CHANGE_DURATION`] after the agent performs an
+/// action or receives new input from the daemon.
 const POLL_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(20);
 const CHANGE_DURATION: Duration = Duration::from_secs(3);
 /// The interval at which the agent checks between two polls that the postmaster still runs.

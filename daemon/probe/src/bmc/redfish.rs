@@ -151,7 +151,8 @@ async fn read_system(
     })
 }
 
-/// The paths of the systems; for a controller without systems, the path of its enclosure.
+/// The paths of the BMC's Redfish systems. If the BMC lists no systems, returns the path of its
+/// enclosure chassis instead.
 async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, DeviceCheckFailure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.

@@ -15,8 +15,8 @@ use tiebeam_devices::firmware::image_store_protocol::{
 };
 use tiebeam_proto::canonical::hex;
 
-/// Maximum number of images in one import. Their fields go through the raft log and must fit into
-/// the configuration.
+/// Maximum number of images in one import. Each image's metadata is replicated through the raft log
+/// and must fit into the cluster configuration.
 const PACKAGES_MAX: usize = 500;
 
 /// Whether a file in a folder or a zip is a catalog, by its name.

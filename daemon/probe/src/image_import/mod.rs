@@ -23,7 +23,8 @@ use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImportRequest, FirmwareImportResult,
 };
 
-/// Memory limit of this process. An archive declares its own dictionary size, which could be huge.
+/// Memory limit of this process. A compressed archive declares the size of its decompression
+/// dictionary, so it could demand a huge allocation.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// Maximum size of a description file, which needs a few hundred bytes for each image.
 const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;

@@ -12,8 +12,8 @@ use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::site_program::parse_number;
 
 const PRELUDE: &str = "set -f; export LC_ALL=C;";
-/// Sets `$t` to a `timeout` command, so that checks of a dead file server do not pile up on the
-/// device. BusyBox's `timeout` needs `-t` before version 1.30.
+/// Shell code that sets `$t` to a working `timeout` command, so that checks which hang on a dead
+/// file server do not pile up on the device. BusyBox's `timeout` needs `-t` before version 1.30.
 const FIND_TIMEOUT: &str = "for t in 'timeout -s KILL 4' 'timeout -t 4 -s KILL' ''; do \
                             $t true 2>/dev/null && break; done;";
 /// A fallback for `mountpoint "$1"` if that program is missing. The kernel escapes spaces in

@@ -42,7 +42,7 @@ pub(crate) struct RaftSegmentHeader {
     /// A counter that is incremented at each write of the header. Of the two header copies, the
     /// copy with the higher stamp is newer.
     pub stamp: u64,
-    /// Offset up to which the records were durable when the head was written.
+    /// The offset up to which the segment's records were durable when this header was written.
     pub durable_to: u64,
 }
 

@@ -144,7 +144,9 @@ pub enum RaftNodeOutput {
         /// The caller's id of the read request.
         ticket: u64,
     },
-    /// Whether the log's disk is stalled. If so, this node's proposals may not be in any other log.
+    /// The log's disk has stalled (`true`) or recovered (`false`). During a stall, this node's
+    /// pending proposals may never complete, because they may not have reached any other member's
+    /// log.
     LogStalled(bool),
     /// Role, term or leader changed.
     Role(RaftRoleTermAndLeader),

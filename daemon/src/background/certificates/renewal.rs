@@ -250,7 +250,6 @@ pub fn issue_member_certificate(
         .map_err(NodeCertRenewalError::Certificate)
 }
 
-/// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
 /// The name and the expiry of each certificate, in Unix seconds, for `/metrics`. The expiry of a
 /// missing certificate is 0.
 pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {

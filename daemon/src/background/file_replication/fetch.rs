@@ -73,7 +73,8 @@ pub async fn has_all_files(engine: &Engine) -> bool {
 }
 
 /// Returns whether this node's copy of a file is intact, and hands `permit` back. The blocking
-/// thread holds the permits during the check, because it keeps running if the caller is cancelled.
+/// thread holds `permit` and any `LONG_HASHES` permit, because the check keeps running if the
+/// caller is cancelled.
 async fn verify_local_file(
     engine: &Engine,
     content: FileDigestAndSize,

@@ -9,7 +9,8 @@ use tiebeam_core::device_action::DAY_US;
 use tiebeam_proto::Outcome;
 
 const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
-/// A `partly` device answers, and a device with only a BMC is never more than that.
+/// The device states that count as down. `partly` is not one of them, because such a device still
+/// responds, and it is the best state that a device with only a BMC can reach.
 const DOWN_STATES: [&str; 3] = ["off", "hung", "unknown"];
 
 pub(super) fn add_master_gauges(engine: &Engine, gauges: &mut LabelledGauges) {

@@ -301,8 +301,8 @@ pub fn describe_history_gap(from: u64, to: u64, only_voter: bool) -> String {
 /// The history cannot be read at all.
 pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     let chain = engine.applied.state().chain;
-    // Sync the history up to the newest record in the replicated state, so that the last link of
-    // the second hash chain (over record digests) can be checked.
+    // Wait until the history is on disk up to the newest record in the replicated state, so that
+    // the last link of the hash chain over record digests can be checked.
     let _ = engine.history_thread.wait_until_durable(chain.index);
     let mut report = engine.history.verify(expected_digest_chain_bounds(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
@@ -344,7 +344,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     }))
 }
 
-/// The expected bounds and head of the second hash chain, which hashes record digests, according to
+/// The bounds and head that the history's hash chain over record digests must have, according to
 /// the replicated state.
 pub fn expected_digest_chain_bounds(chain: &HistoryChainEnds) -> HistoryDigestChainBounds {
     let HistoryDigestChainHead { first, begin, head } = chain.proof;

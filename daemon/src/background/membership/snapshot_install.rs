@@ -65,7 +65,8 @@ enum SnapshotInstallError {
 }
 
 impl SnapshotInstallError {
-    /// Whether a later version wrote the snapshot, in which case fetching it again is useless.
+    /// Whether the snapshot has the format of a newer daemon version, so that downloading it again
+    /// is useless.
     fn needs_newer_version(&self) -> bool {
         match self {
             SnapshotInstallError::Damaged(error) => {

@@ -192,7 +192,7 @@ async fn read_start_of_body(mut response: reqwest::Response) -> String {
             bytes.extend_from_slice(&chunk);
         }
     };
-    // The status counts even if the body never ends.
+    // Ignore a timeout. The caller reports the HTTP status even if the body never ends.
     let _ = tokio::time::timeout(ERROR_BODY_TIMEOUT, read).await;
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -7,13 +7,14 @@ use tiebeam_proto::time::Time;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The pause after 410 Gone. Standard Webhooks asks senders to stop then, but a channel may be
-/// restored.
+/// The retry delay after the response 410 Gone. The Standard Webhooks specification asks senders to
+/// stop, but the feed keeps retrying, because a deleted chat channel may be restored.
 const GONE_PAUSE: Duration = Duration::from_secs(3600);
 /// A receiver cannot silence a feed for longer than this with one `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 const BODY_CHARS_SHOWN: usize = 120;
-/// Shorter words occur in any message by chance.
+/// The minimum length of a word that `body_excerpt` redacts for occurring in the private text.
+/// Shorter words would match by chance.
 const HIDDEN_WORD_BYTES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +75,9 @@ pub(super) fn parse_retry_after(value: &str, now: Time) -> Option<Duration> {
     Some(Duration::from_micros(remaining_us.max(0).unsigned_abs()))
 }
 
-/// The start of a response's body, for a problem that everybody may read. Servers tend to quote the
-/// request, so each word that occurs in `private` is hidden. So is each word that mixes letters and
-/// digits, because it may be a secret in another encoding.
+/// Returns the start of a response body, redacted for an error message that every user can read.
+/// Servers often quote the request, so words that occur in `private` are redacted. Words that mix
+/// letters and digits are redacted too, because they may be encoded secrets.
 pub(super) fn body_excerpt(body: &str, private: &str) -> String {
     let is_separator = |c: char| !c.is_alphanumeric() && !"-_".contains(c);
     let private = private.to_lowercase();

@@ -63,7 +63,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
             let outdated =
                 task.take_if(|(revision, work)| *revision != current || work.is_finished());
             if let Some((_, work)) = outdated {
-                // The old sender removes the feed's error when it ends, so it must end first.
+                // Wait for the old sender task to end. It clears the feed's last error when it is
+                // dropped, and could otherwise clear an error of the new task.
                 work.abort();
                 let _ = work.await;
             }
@@ -160,7 +161,9 @@ async fn deliver_next_records(
             break;
         }
         if let Some(message) = notification_for(engine, &receiver.feed.what, &archived) {
-            // Pruned reads leave holes, and a refusal must name the number of this very record.
+            // Move the cursor to just before this record, because a delivery error names record
+            // `sent + 1` as the one to skip. The indexes may have gaps where the records of read
+            // jobs were pruned.
             sent.store(archived.link.index - 1, Relaxed);
             receiver.deliver(&message).await?;
         }

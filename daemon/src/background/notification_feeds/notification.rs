@@ -19,7 +19,7 @@ pub struct FeedNotification {
     kind: String,
     timestamp: Value,
     data: Value,
-    /// The one-line summary up to its subject.
+    /// The start of the one-line summary, before any list of devices or config paths.
     #[serde(skip)]
     title_start: String,
     /// The devices or paths of a job, and the words that follow them in the summary.
@@ -142,7 +142,8 @@ impl FeedNotification {
         self.title(quote) + &details
     }
 
-    /// The one-line summary. `quote` is applied to a subject that a chat might read as markup.
+    /// Builds the one-line summary. `quote` is applied to the job's devices or config paths if they
+    /// contain characters that a chat service might interpret as markup.
     pub fn title(&self, quote: impl Fn(String) -> String) -> String {
         let Some((subject, end)) = self.subject_and_title_end.clone() else {
             return self.title_start.clone();
@@ -151,7 +152,8 @@ impl FeedNotification {
         format!("{} {} {end}", self.title_start, if is_plain { subject } else { quote(subject) })
     }
 
-    /// The values in this message, without their keys. Only some users may see them.
+    /// Joins all values in the notification's data, without their keys. The result is used to
+    /// redact those values from delivery errors, which every user can read.
     pub fn data_values(&self) -> String {
         fn join_values(value: &Value) -> String {
             match value {

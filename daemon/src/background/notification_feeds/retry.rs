@@ -14,14 +14,15 @@ const STUCK_AFTER: Duration = Duration::from_secs(3600);
 const FEED_SET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FEED_SETS_READ_MAX: usize = 100;
 
-/// The consecutive failures of one feed. Dropping this value ends the feed's error and its problem.
+/// The consecutive delivery failures of one feed. Dropping this value clears the feed's last error
+/// and its health problem.
 pub(super) struct FeedFailureStreak {
     feed: String,
     since: Instant,
     count: u32,
     /// The error that `feed_list` shows.
     error: TaskLastErrorHandle,
-    /// The entry of the cluster's `problems`.
+    /// The health problem that is reported if the failure is permanent or lasts too long.
     problem: TaskLastErrorHandle,
 }
 
@@ -36,8 +37,9 @@ impl FeedFailureStreak {
         }
     }
 
-    /// Publishes the failure to deliver the message about `record`, and returns when the next
-    /// attempt is due. `history_end` is the newest record from before the failed attempt.
+    /// Reports that the notification for the history record `record` could not be delivered, and
+    /// waits until the next attempt is due. `history_end` is the index of the newest record before
+    /// the failed attempt. A later `feed_set` job for this feed ends the wait early.
     pub async fn report_and_wait(
         &mut self,
         engine: &Engine,
@@ -75,8 +77,9 @@ impl FeedFailureStreak {
     }
 }
 
-/// Returns once a `feed_set` for this feed follows the record `searched`. The history is searched,
-/// because a call that changes no field leaves no trace in the configuration.
+/// Waits until the history has a successful `feed_set` job for this feed after the record index
+/// `searched`. Watching the configuration is not enough, because a `feed_set` that changes no field
+/// must also end the wait.
 async fn wait_for_feed_set(engine: &Engine, feed: &str, mut searched: u64) {
     loop {
         tokio::time::sleep(FEED_SET_POLL_INTERVAL).await;

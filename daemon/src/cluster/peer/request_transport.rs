@@ -36,7 +36,8 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Bytes of one HTTP/2 frame.
 const FRAME_BYTES: u32 = 64 << 10;
-/// The host of all requests. The connection itself determines the peer.
+/// A placeholder host for all request URIs, because HTTP/2 requires one. The connection, not the
+/// host, determines which peer gets the request.
 const HOST: Authority = Authority::from_static("peer.tiebeam.invalid");
 
 #[derive(Debug, thiserror::Error)]

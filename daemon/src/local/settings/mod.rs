@@ -193,7 +193,8 @@ pub struct UnixSocketSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PeerSettings {
-    /// A second port, for members only.
+    /// Reserved for a separate port for peer connections. This version rejects any value other than
+    /// `null`.
     pub listen: Option<SocketAddr>,
     /// `NODE=HOST:PORT` overrides for members whose address in the configuration is outdated.
     pub addresses: Vec<String>,

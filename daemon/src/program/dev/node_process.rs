@@ -17,7 +17,7 @@ use tokio::signal::unix::{self, SignalKind};
 
 /// Timeout for a node to become ready.
 const READY_WAIT: Duration = Duration::from_secs(30);
-/// Timeout for a node to stop by itself.
+/// The time that a child process gets to exit before it is killed with SIGKILL.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
 /// A running node process. It is stopped on drop, so that an error leaves no process behind.
@@ -135,7 +135,7 @@ async fn stop_child(
     signal: Option<Signal>,
 ) -> std::io::Result<ExitStatus> {
     if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
-        // The child may have ended just now.
+        // Ignore the error, because the child may have just exited.
         let _ = kill(Pid::from_raw(pid), signal);
     }
     match tokio::time::timeout(STOP_WAIT, child.wait()).await {
@@ -253,7 +253,7 @@ pub fn stop_nodes(nodes: &mut [NodeProcess]) {
     for node in nodes.iter_mut() {
         let runs = !matches!(node.child.try_wait(), Ok(Some(_)));
         if let (true, Ok(pid)) = (runs, i32::try_from(node.child.id())) {
-            // The child may have ended just now.
+            // Ignore the error, because the child may have just exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
     }

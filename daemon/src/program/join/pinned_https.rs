@@ -52,7 +52,7 @@ pub enum PinnedHttpsError {
     /// The connection broke.
     #[error("the connection to {0} broke")]
     Http(String, #[source] hyper::Error),
-    /// The request cannot be written.
+    /// The HTTP request cannot be built, for example because a header value is invalid.
     #[error("the request cannot be written")]
     Request(#[source] http::Error),
     /// The response body was truncated or too long.

@@ -188,8 +188,9 @@ fn live_job_summaries(
         .collect()
 }
 
-/// Appends a page of the history. Drops live jobs that were archived in the meantime and are on the
-/// page.
+/// Appends a page of history records to `records`, which holds the summaries of jobs that were not
+/// archived yet. A job that has been archived since and is also on the page is listed only once,
+/// from the page.
 fn append_history_page(records: &mut Vec<Value>, page: Vec<Value>) {
     let jobs = page.iter().filter(|record| !record["stage"].is_null());
     let archived: BTreeSet<&str> = jobs.filter_map(|record| record["job"].as_str()).collect();
@@ -243,7 +244,8 @@ fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOption
     summary
 }
 
-/// Adds the fields that the indexes lack: those of child jobs and dry runs, and the details.
+/// Adds to a job's summary the fields that the history's indexes do not store: a child job's
+/// parent, a dry run's mode and, if `listing` asks for details, the job's subject and error.
 fn add_record_fields(summary: &mut Value, record: &JobRecord, listing: JobListingOptions) {
     if listing.has_details {
         job_subject::add_subject_fields(summary, record);

@@ -7,13 +7,15 @@ use tiebeam_core::State;
 use tiebeam_core::job_call_validation::{JobCallOptions, check_params};
 use tiebeam_jobs::Job;
 
-/// The document has the schema of each job's parameters as `components.schemas.JOB`.
+/// Builds the OpenRPC document. It has the schema of each job's parameters under
+/// `components.schemas`, keyed by job name.
 pub fn build_openrpc_document(state: &State) -> Value {
     let jobs = tiebeam_jobs::available_jobs(state);
     let schemas = jobs.iter().map(|Job { declaration, .. }| {
         let mut schema = declaration.params_json_schema();
         schema["title"] = json!(declaration.summary);
-        // The help's examples use short forms, such as one string for a list. The schemas do not.
+        // Convert the examples from the job's help to their full form. They may use shorthand that
+        // the schema does not allow, such as a single string in place of a list.
         let examples = declaration.example_values().into_iter();
         let full_form = |example: Value| check_params(declaration, example.as_object()?).ok();
         schema["examples"] = Value::from_iter(examples.filter_map(full_form));
@@ -56,7 +58,8 @@ fn kwargs_schema(job_names: &[&str]) -> Value {
     schema
 }
 
-/// The JSON types that the method's XML-RPC signatures have at this position. The result is at 0.
+/// Builds a JSON schema from the types that the method's XML-RPC signatures have at `position`.
+/// Position 0 is the return value, and the arguments start at 1.
 fn signature_schema(method: &RpcMethodDeclaration, position: usize) -> Value {
     let json_type = |name: &&str| match *name {
         "struct" => Some("object"),

@@ -37,7 +37,8 @@ pub(super) const CONSOLE_VALUE: RpcMethodDeclaration = RpcMethodDeclaration {
     run: |_, _, arguments| Box::pin(async move { parse_form_value(&arguments) }),
 };
 
-/// The maximum number of JSON pointers in `strings`. No job parameter needs more.
+/// The maximum number of JSON pointers in the `strings` argument of `console_value`. Each pointer
+/// names a value that must be parsed as a string. No job parameter needs more.
 const POINTERS_MAX: usize = 64;
 
 fn parse_form_value(a: &RpcArguments) -> Result<Value, RpcError> {
@@ -80,7 +81,9 @@ fn issue_console_code(
     if call.has_api_token() {
         return Err(RpcError::new(ErrorCode::Forbidden, "an API token cannot open the console"));
     }
-    // A code is valid only on this node, so the link takes the way that this call has taken.
+    // The one-time code is valid only on this node, so the link must lead here. Use the cluster's
+    // public URL only if this call arrived through it, and otherwise this node's advertised
+    // address.
     let host = call.facts.headers.get("host").map(|host| format!("https://{host}"));
     let called = host.as_deref().and_then(PublicUrl::parse);
     let base = match PublicUrl::from_config(&engine.applied.state().config) {

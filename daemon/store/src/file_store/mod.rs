@@ -195,7 +195,8 @@ impl FileStore {
         file.read_exact_at(&mut piece, offset).and(Ok(piece))
     }
 
-    /// Removes expired markers, and entries that have been unreferenced for `grace`.
+    /// Removes expired marker files of BMC transfers, and stored files that have been unreferenced
+    /// for `grace`.
     pub fn remove_unreferenced_files(
         &self,
         is_referenced: impl Fn(&str) -> bool,

@@ -205,8 +205,8 @@ impl<'a> HistoryBlockRecord<'a> {
 }
 
 impl HistoryRecordBlock {
-    /// Builds a block from the records that follow the hash `previous`, starting at index `first`.
-    /// A body of `None` means a pruned record.
+    /// Builds a block of consecutive records. `first` is the index of the first record, and
+    /// `previous` is the hash of the record before it. A body of `None` means a pruned record.
     pub(super) fn from_records<'a, B: Into<FullOrPrunedRecord<'a>>>(
         first: u64,
         previous: Hash,

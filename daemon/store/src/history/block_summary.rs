@@ -239,8 +239,9 @@ fn encode_flags(facts: &HistoryRecordIndexFields) -> u8 {
         HistoryRecordKindAndJob::Audit => 2,
         HistoryRecordKindAndJob::Tree | HistoryRecordKindAndJob::Other => 3,
     };
-    // Two bits normally hold the job kind. `Tree` and `Other` records are not jobs and share one
-    // subject code, so these bits tell them apart: 0 for `Tree` and 3 for `Other`.
+    // The two bits for the job kind are unused in `Tree` and `Other` records, which are not jobs.
+    // These two record types have the same type code, so the bits tell them apart: 0 for `Tree` and
+    // 3 for `Other`.
     let kind = match facts.kind {
         _ if facts.subject == HistoryRecordKindAndJob::Tree => 0,
         _ if facts.subject == HistoryRecordKindAndJob::Other => 3,

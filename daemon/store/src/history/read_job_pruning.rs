@@ -1,15 +1,15 @@
-//! Prunes the records of read jobs by hiding them first and removing them from segments later.
+//! Prunes the records of read-only jobs by hiding them first and removing them from segments later.
 //!
-//! State sets the index below which read records are pruned, and readers stop seeing them
-//! immediately. A sealed segment that lies entirely below that index is later rewritten without
-//! them. This requires that a snapshot with that index is durable, and that the records' chain
-//! lines have been copied to storage that outlives them. Each pruned record leaves its hash, so the
-//! chain still verifies.
+//! The replicated state sets the index below which these records are pruned, and readers stop
+//! seeing them immediately. A sealed segment that lies entirely below that index is later rewritten
+//! without them. This requires that a snapshot with that index is durable, and that the records'
+//! hash chain lines are durably stored outside the history, in `chain.jsonl`. Each pruned record
+//! leaves its hash, so the chain still verifies.
 //!
 //! Files are swapped by renaming while no reader is active, so readers never see a partial swap. A
 //! crash leaves either the old segment, or the new one without its index file, which is then
-//! rebuilt. A segment is never paired with the other's index file. Pruning runs on the sealing
-//! thread.
+//! rebuilt. Neither version of a segment is ever paired with the other version's index file.
+//! Pruning runs on the sealing thread.
 
 use super::HistoryError;
 use super::block_format::{

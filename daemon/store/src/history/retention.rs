@@ -2,13 +2,14 @@
 //! that floor.
 //!
 //! Only entire segments are dropped, oldest first. The newest is never dropped, because the next
-//! record links to its last one. Unsealed segments are dropped too, since they would otherwise
-//! block all later ones. A segment is removed from the list first, then its index file is deleted,
-//! then the segment file. A crash in between leaves at most a segment that is sealed and dropped
-//! again.
+//! record links to its last one. Segments without an index file are dropped too, since they would
+//! otherwise block all later ones. A segment is removed from the list first, then its index file is
+//! deleted, then the segment file. If a crash leaves the segment file behind, the next run rebuilds
+//! its index file and drops it again.
 //!
 //! Replayed records below the floor are skipped, because they are older than the newest stored
-//! record. State decides the floor, the oldest record to retain. This module only proposes one.
+//! record. The replicated state decides the floor, the oldest record to retain. This module only
+//! proposes one.
 
 use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
@@ -118,8 +119,9 @@ impl History {
         floor
     }
 
-    /// The full configuration at a revision, which is stored right after the record of the job that
-    /// created it. Returns `None` if there is none or it is missing on this node.
+    /// The full configuration at a revision. Only some revisions have such a copy, which directly
+    /// follows the record of the job that created the revision. Returns `None` if there is no copy
+    /// or it is missing on this node.
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.

@@ -1,11 +1,11 @@
 //! Searches the history by user, job and time, in pages with the newest first.
 //!
-//! A search walks the chain backwards: first the queue, then the block summaries in the hot index,
-//! then the runs that the index files list for the filter's terms. It reads only index fields,
-//! never records. Each page has a work budget, and ends early with a cursor when the budget is
-//! spent. A cursor is a position in the chain, so new records do not shift the pages. A restricted
-//! user sees only their own jobs, and neither audit records nor their number. This code serves
-//! requests and never panics.
+//! A search goes from newer to older records: first the write queue, then the block summaries in
+//! the hot index, then the sealed segments. In a sealed segment it scans only the groups of records
+//! that the index file lists for the filter's values. It reads only index fields, never records.
+//! Each page has a work budget, and ends early with a cursor when the budget is spent. A cursor is
+//! a record index, so new records do not shift the pages. A restricted user sees only their own
+//! jobs, and cannot see or count audit records. This code serves requests and never panics.
 
 use super::HistoryError;
 use super::block_summary::HistoryBlockSummary;

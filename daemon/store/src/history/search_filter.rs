@@ -105,7 +105,8 @@ pub struct HistorySearchRequest {
     pub listing: JobListingOptions,
 }
 
-/// The keys of `job_history` that the indexes cannot serve. The caller applies them to the records.
+/// The options of a `job_history` request that cannot be evaluated with the history's indexes. The
+/// caller applies them to the records that the search returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobListingOptions {
     pub hides_child_jobs: bool,

@@ -78,7 +78,8 @@ impl HistorySegment {
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Modifies the segment's extent under its write lock.
+    /// Modifies the segment's mutable state (its size, last record and block locations) under the
+    /// write lock.
     pub(super) fn update_extent<T>(
         &self,
         change: impl FnOnce(&mut HistorySegmentExtent) -> T,

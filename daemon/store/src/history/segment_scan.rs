@@ -1,9 +1,10 @@
 //! Scans a segment file that has no index file, and distinguishes a torn tail from corruption.
 //!
 //! Only the last segment may end in an invalid block. Valid blocks may still follow that block,
-//! because the disk reorders writes. If one of them shows that the invalid offset had been synced,
-//! the file is reported as corrupt. Otherwise nothing from that offset on was acknowledged as
-//! durable, and the tail is truncated. This runs when the history is opened.
+//! because the disk reorders writes. Each block header stores the offset up to which the file was
+//! synced. If a later block's header shows that the invalid block had been synced, the file is
+//! reported as corrupt. Otherwise nothing from the invalid block on was acknowledged as durable,
+//! and the tail is truncated. This runs when the history is opened.
 
 use super::HistoryError;
 use super::block_format::{FORMATS, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, MAGIC};

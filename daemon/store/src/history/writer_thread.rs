@@ -110,7 +110,8 @@ impl RunningHistoryStore {
     ///
     /// # Errors
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
-    /// State's head is not in this history, or an I/O error.
+    /// the stored record at the replicated state's hash chain head has a different hash, or an I/O
+    /// error.
     pub fn spawn(options: &HistoryOptions) -> Result<RunningHistoryStore, HistoryError> {
         let (segments, mut opened) = HistorySegmentWriter::open(
             &options.folder,

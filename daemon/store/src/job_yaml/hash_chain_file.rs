@@ -1,10 +1,10 @@
 //! The daily `chain.jsonl` files, which have one line per record in chain order.
 //!
-//! A record's line is in the directory of the UTC day on which it was archived, according to the
-//! record's own time. Lines are append-only. A power loss may tear the lines above the watermark.
-//! At startup they are accepted as long as each links to the previous one and the history has the
-//! last one. The rest is truncated and rewritten. Every record therefore has exactly one line, and
-//! nothing is rewritten after a mere process exit.
+//! A record's line is in the directory of the UTC day of the record's end time. Lines are
+//! append-only. A power loss may corrupt the lines that were written after the last sync. At
+//! startup those lines are kept as long as each links to the previous one and the history has the
+//! last one's record. The rest is truncated and rewritten. Every record therefore has exactly one
+//! line, and nothing is rewritten if only the process exited.
 
 use super::day_directories::{create_private_dir, day_path, list_day_directories};
 use super::digest_chain_file::DigestChainFileTail;

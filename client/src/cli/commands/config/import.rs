@@ -12,10 +12,11 @@ use tiebeam_proto::yaml::{self, YamlError};
 
 /// Merge a file below `app`: show the diff, ask, then apply exactly that diff
 ///
-/// FILE is YAML or JSON: the published cluster.yaml after an edit (a daemon keeps such an edit as
-/// config/edited-TIME.yaml), or any mapping with --path; `-` is standard input. Only its section
-/// `app` is imported; other sections have their own jobs. A key without a value is kept as null.
-/// If the configuration changes before you confirm, nothing is applied (`conflict`).
+/// FILE is YAML or JSON; `-` is standard input. Without --path, FILE is an edited copy of a node's
+/// config/cluster.yaml (the daemon saves hand edits as config/edited-TIME.yaml), and only its `app`
+/// section is imported; other sections have their own jobs. With --path, FILE may be any mapping. A
+/// key without a value is kept as null. If the configuration changes before you confirm, nothing is
+/// applied (`conflict`).
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigImportCommand {

@@ -174,7 +174,8 @@ impl VendorProfile for IdracVendorProfile {
         lists.into_iter().flatten().collect()
     }
 
-    /// iDRAC 8 clears its queue only by WS-Management.
+    /// Returns `None` for iDRAC 8, whose job queue can be cleared only through WS-Management and
+    /// not through Redfish.
     fn clear_queue_request(
         &self,
         resources: VendorDetectionResources<'_>,

@@ -188,8 +188,9 @@ async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<Bm
     Ok(report.systems.pop().unwrap_or_default())
 }
 
-/// Waits while the BMC writes firmware or the power-on self-test makes progress. A self-test that
-/// has stalled for `up_s` is not awaited, because the restart is meant to fix it.
+/// Waits while the BMC writes firmware or the power-on self-test makes progress. Stops waiting for
+/// a self-test that has stalled for the device's boot timeout (`up_s`), because the restart is
+/// meant to fix that.
 pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let began_s = machine.now_s();
     let mut step = None;

@@ -31,7 +31,8 @@ pub(super) async fn set_power(
         Ok((master, power.map_err(|failure| failed_check_to_job_error(&failure))?))
     };
     job_output.power = Some(machine.memoize("before", before).await?.1);
-    // A second press of the power button could start a machine that has just gone down.
+    // Send a soft power-off only once. It acts like a press of the power button, so a second
+    // request could start a machine that has just shut down.
     let (attempts_max, wait_s) = if to == PowerRequest::SoftOff {
         (1, entry.boot_timeout_s())
     } else {
