@@ -3,7 +3,7 @@
 use crate::async_client::Client;
 use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
-use crate::known_nodes::NodeAddresses;
+use crate::known_nodes::KnownNodesAndMaster;
 use crate::node_address::NodeAddress;
 use crate::rpc_caller::{CallTimeouts, ClientCredentials, RetryingRpcSender};
 use crate::secret::Secret;
@@ -195,7 +195,7 @@ impl ClientBuilder {
         let transport = ClientHttpTransport::new(tls);
         // A unix socket needs no discovery, because the local node forwards calls to the master.
         let discovers = self.socket.is_none() && !self.no_discovery;
-        let roster = NodeAddresses::new(members, discovers);
+        let roster = KnownNodesAndMaster::new(members, discovers);
         Ok(Client::new(RetryingRpcSender::new(roster, transport, credentials, self.timeouts)))
     }
 }

@@ -235,7 +235,7 @@ impl Error {
 
     /// Whether the node's certificate was rejected: it does not chain to the CA file, is for
     /// another address, or has expired.
-    pub(crate) fn is_wrong_certificate(&self) -> bool {
+    pub(crate) fn is_server_cert_rejected(&self) -> bool {
         let Error::Unreachable { source, .. } = self else { return false };
         let mut next: Option<&(dyn std::error::Error + 'static)> = Some(source.as_ref());
         while let Some(error) = next {

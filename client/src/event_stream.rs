@@ -167,7 +167,7 @@ impl EventStream {
                 self.pending.extend(events.into_iter().map(Event::from_value));
                 Ok(())
             }
-            Some(Ok(Err(error))) if needs_resubscribe(&error) => self.reset_subscription(error),
+            Some(Ok(Err(error))) if needs_resubscribe(&error) => self.drop_lost_subscription(error),
             Some(Ok(Err(error))) => Err(error),
             Some(Ok(Ok(_)) | Err(_)) | None => {
                 self.subscription = None;
@@ -182,7 +182,7 @@ impl EventStream {
 
     /// Drops a subscription that was lost with its node or master. The next poll resubscribes from
     /// the cursor.
-    fn reset_subscription(&mut self, error: Error) -> Result<(), Error> {
+    fn drop_lost_subscription(&mut self, error: Error) -> Result<(), Error> {
         self.subscription = None;
         self.renewals += 1;
         if self.renewals > RENEWALS_MAX {

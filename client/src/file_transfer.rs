@@ -123,7 +123,7 @@ impl Client {
                     Ok(value) => return Ok(value),
                 }
             }
-            if Instant::now() + RETRY_DELAY > until || last.is_wrong_certificate() {
+            if Instant::now() + RETRY_DELAY > until || last.is_server_cert_rejected() {
                 return Err(last);
             }
             tokio::time::sleep(RETRY_DELAY).await;

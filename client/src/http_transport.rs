@@ -148,13 +148,13 @@ async fn send_over_unix_socket(
 pub(crate) async fn read_response(
     answer: http::Response<Incoming>,
 ) -> Result<BufferedHttpResponse, HttpSendFailure> {
-    let head = parse_headers(answer.status().as_u16(), answer.headers());
+    let head = response_from_status_and_headers(answer.status().as_u16(), answer.headers());
     let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
     let body = body.collect().await.map_err(HttpSendFailure::Unanswered)?;
     Ok(BufferedHttpResponse { body: body.to_bytes().into(), ..head })
 }
 
-fn parse_headers(status: u16, headers: &HeaderMap) -> BufferedHttpResponse {
+fn response_from_status_and_headers(status: u16, headers: &HeaderMap) -> BufferedHttpResponse {
     let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
     BufferedHttpResponse {
         status,

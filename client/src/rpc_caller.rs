@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, HttpSendFailure,
 };
-use crate::known_nodes::NodeAddresses;
+use crate::known_nodes::KnownNodesAndMaster;
 use crate::node_address::NodeAddress;
 use crate::secret::Secret;
 use base64::Engine;
@@ -92,7 +92,7 @@ impl RpcCall<'_> {
 /// calls of a client share.
 #[derive(Debug)]
 pub(crate) struct RetryingRpcSender {
-    pub(crate) roster: NodeAddresses,
+    pub(crate) roster: KnownNodesAndMaster,
     pub(crate) transport: ClientHttpTransport,
     credentials: RwLock<ClientCredentials>,
     pub(crate) timeouts: CallTimeouts,
@@ -112,7 +112,7 @@ enum CallRetryAction {
 
 impl RetryingRpcSender {
     pub(crate) fn new(
-        roster: NodeAddresses,
+        roster: KnownNodesAndMaster,
         transport: ClientHttpTransport,
         credentials: ClientCredentials,
         timeouts: CallTimeouts,
@@ -253,7 +253,7 @@ impl RetryingRpcSender {
                     Err(CallRetryAction::Next { error, pause }) => {
                         failing_since = failing_since.or_else(|| Some(Instant::now()));
                         retry_after = retry_after.max(pause);
-                        all_untrusted &= error.is_wrong_certificate();
+                        all_untrusted &= error.is_server_cert_rejected();
                         if call.request_id().is_some()
                             && error.code() == Some(ErrorCode::OutcomeUnknown)
                         {

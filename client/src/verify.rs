@@ -142,7 +142,7 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     // change it during this check. The daemon writes a file before it raises the upper bound
     // `files_to`, and raises the lower bounds before it deletes a file. So read `files_to` before
     // listing the directory, and the lower bounds afterwards.
-    let files_to = read_required_file_range(folder).unwrap_or_default().files_to;
+    let files_to = read_job_file_bounds(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
@@ -151,7 +151,7 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.check_job_file(path)?;
     }
-    match read_required_file_range(folder) {
+    match read_job_file_bounds(folder) {
         Some(bounds) => check.bounds = Bounds { files_to, ..bounds },
         None => check.add_problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
     }
@@ -171,7 +171,7 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
 
 /// Reads `bounds.json`, which says which job files must exist. Returns the defaults if the file
 /// cannot be read, and `None` if it is malformed.
-fn read_required_file_range(folder: &Path) -> Option<Bounds> {
+fn read_job_file_bounds(folder: &Path) -> Option<Bounds> {
     let text = fs::read(folder.join(bounds::NAME));
     text.map_or(Some(Bounds::default()), |text| serde_json::from_slice(&text).ok())
 }
@@ -407,7 +407,7 @@ impl JobFileFolderVerifier {
     /// Checks that the lines of all daily `chain.jsonl` files form one unbroken hash chain.
     fn check_chain_continuity(&mut self) {
         let MergedHashChain { from, to, head, findings } =
-            std::mem::take(&mut self.chain).join_and_verify();
+            std::mem::take(&mut self.chain).merge_and_verify_segments();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
         for (index, path, line, what) in findings {
             self.add_problem(Some(index), &path, line, what);
@@ -417,7 +417,7 @@ impl JobFileFolderVerifier {
     /// Checks that the lines of all `proof.jsonl` files form one hash chain. That chain must lie
     /// within the range of `chain.jsonl`, and end with the same record.
     fn check_digest_chain_continuity(&mut self) {
-        let second = std::mem::take(&mut self.second).join_and_verify();
+        let second = std::mem::take(&mut self.second).merge_and_verify_segments();
         let to = self.report.to;
         for (index, path, line, what) in second.findings {
             self.add_problem(Some(index), &path, line, what);

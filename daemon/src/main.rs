@@ -131,7 +131,7 @@ fn main() -> ExitCode {
     }
     let arguments = DaemonArguments::parse();
     if matches!(arguments.command, DaemonSubcommand::Run { .. }) {
-        reexec_with_mimalloc_purge();
+        reexec_with_zero_purge_delay();
     }
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         eprintln!("tiebeamd: another cryptography provider is installed already");
@@ -193,7 +193,7 @@ fn main() -> ExitCode {
 /// Re-executes the daemon once with `MIMALLOC_PURGE_DELAY=0`, which makes mimalloc return freed
 /// memory to the OS at once. The exec is needed because mimalloc reads the variable only at process
 /// start. The setting saves memory on an idle node and does not slow a loaded node.
-fn reexec_with_mimalloc_purge() {
+fn reexec_with_zero_purge_delay() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";
     if std::env::var_os(DELAY).is_some() {

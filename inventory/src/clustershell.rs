@@ -22,7 +22,7 @@ struct ClusterShellGroupResolver {
 }
 
 /// Parses a line of a flat groups file into the group's name and its node set expression.
-pub fn parse_flat_line(line: &str) -> Option<(&str, &str)> {
+pub fn parse_flat_groups_line(line: &str) -> Option<(&str, &str)> {
     let (group, expression) = line.split('#').next()?.split_once(':')?;
     let expression = expression.trim();
     let is_yaml =
@@ -68,7 +68,7 @@ pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> Inventor
             builder.line = at + 1;
             let syntax_error =
                 || builder.error_at_line("write a group, a colon, then its nodes: compute: n[1-9]");
-            let (group, expression) = parse_flat_line(line).ok_or_else(syntax_error)?;
+            let (group, expression) = parse_flat_groups_line(line).ok_or_else(syntax_error)?;
             let key = (String::new(), group.to_owned());
             groups.defined.entry(key).or_insert((at + 1, expression.to_owned()));
         }

@@ -96,7 +96,7 @@ impl ColumnTargetDeviceField {
             _ => {
                 let lower = header.to_lowercase();
                 let words = lower.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
-                ColumnTargetDeviceField::label_or_secret(
+                ColumnTargetDeviceField::label_or_secret_from_name(
                     &Vec::from_iter(words.filter(|word| !word.is_empty())).join("_"),
                 )
             }
@@ -118,7 +118,7 @@ impl ColumnTargetDeviceField {
         }
     }
 
-    pub fn label_or_secret(name: &str) -> ColumnTargetDeviceField {
+    pub fn label_or_secret_from_name(name: &str) -> ColumnTargetDeviceField {
         if may_hold_secret(name) {
             ColumnTargetDeviceField::Secret(name.to_owned())
         } else {

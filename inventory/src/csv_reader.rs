@@ -146,7 +146,10 @@ fn read_row(
         let why = "the row has more cells than the header; quote a cell that holds the separator";
         return Err(builder.error_at_line(why));
     }
-    if cells.iter().any(|cell| cell.lines().skip(1).any(|line| looks_like_row(line, header))) {
+    if cells
+        .iter()
+        .any(|cell| cell.lines().skip(1).any(|line| has_header_column_count(line, header)))
+    {
         return Err(
             builder.error_at_line("a quoted cell runs on into the next rows; close its quote")
         );
@@ -173,6 +176,6 @@ fn read_row(
 
 /// Whether a line inside a quoted cell splits into as many cells as the header has. Such a line
 /// suggests that an unclosed quote has swallowed the next row.
-fn looks_like_row(line: &str, header: &CsvHeader) -> bool {
+fn has_header_column_count(line: &str, header: &CsvHeader) -> bool {
     header.cells.len() > 1 && line.split(char::from(header.separator)).count() == header.cells.len()
 }

@@ -71,7 +71,7 @@ pub(crate) fn parse_yaml_inventory(
     };
     for (name, mut node) in devices {
         builder.line = name.place.line;
-        node.keep_strings(&STRING_FIELDS);
+        node.stringify_scalars_at(&STRING_FIELDS);
         let fields = node.to_value().map_err(|error| error.to_string())?;
         if !fields.is_object() && !fields.is_null() {
             return Err(

@@ -68,7 +68,7 @@ pub fn detect_format(text: &str) -> DetectedInventoryFormat {
 /// Detects the formats whose lines are `name: value`.
 fn detect_yaml_or_clustershell(text: &str, lines: &[&str]) -> Option<DetectedInventoryFormat> {
     let flat: Option<Vec<_>> =
-        lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
+        lines.iter().map(|line| clustershell::parse_flat_groups_line(line)).collect();
     let has_addresses = lines.iter().any(|line| starts_with_ip_address(line));
     if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
         if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
@@ -124,7 +124,7 @@ fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedInventoryFormat> {
     }
     if lines
         .iter()
-        .any(|words| words.len() > 2 || genders_pdsh_hosts::is_default_host_name(words[1]))
+        .any(|words| words.len() > 2 || genders_pdsh_hosts::is_stock_hosts_file_name(words[1]))
     {
         return Some(DetectedInventoryFormat::Certain(InventoryFormat::Hosts));
     }

@@ -23,7 +23,7 @@ pub fn split_line_words(line: &str) -> Vec<&str> {
     line.split('#').take(1).flat_map(str::split_whitespace).collect()
 }
 
-pub fn is_default_host_name(name: &str) -> bool {
+pub fn is_stock_hosts_file_name(name: &str) -> bool {
     STOCK_NAMES.iter().any(|stock| name.starts_with(stock))
 }
 
@@ -95,7 +95,7 @@ type DeviceByHostName = BTreeMap<String, (String, IpAddr)>;
 pub fn parse_hosts_file(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
     let mut owners = DeviceByHostName::new();
     for_each_line(text, builder, |words, builder| {
-        if words[1..].iter().any(|name| is_default_host_name(name)) {
+        if words[1..].iter().any(|name| is_stock_hosts_file_name(name)) {
             return Ok(());
         }
         match (words[0].parse(), &words[1..]) {

@@ -101,12 +101,12 @@ fn write_array(items: &[Value], out: &mut Vec<u8>) {
 /// Writes an object with its keys in UTF-16 order. A sorted copy is rarely needed, because
 /// `serde_json` sorts by code point, which differs only above U+FFFF.
 fn write_object(members: &Map<String, Value>, out: &mut Vec<u8>) {
-    let sorted = members.keys().is_sorted_by(|a, b| utf16_order(a, b).is_lt());
+    let sorted = members.keys().is_sorted_by(|a, b| compare_utf16(a, b).is_lt());
     if sorted {
         write_members(members.iter(), out);
     } else {
         let mut copy: Vec<(&String, &Value)> = members.iter().collect();
-        copy.sort_unstable_by(|a, b| utf16_order(a.0, b.0));
+        copy.sort_unstable_by(|a, b| compare_utf16(a.0, b.0));
         write_members(copy.into_iter(), out);
     }
 }
@@ -128,7 +128,7 @@ fn write_members<'a>(members: impl Iterator<Item = (&'a String, &'a Value)>, out
 ///
 /// The orders differ only where one string has a surrogate pair (UTF-8 lead byte F0 to F4) and the
 /// other a character from U+E000 to U+FFFF (lead byte EE or EF): in UTF-16 the pair comes first.
-fn utf16_order(a: &str, b: &str) -> Ordering {
+fn compare_utf16(a: &str, b: &str) -> Ordering {
     let rank = |byte: u8| match byte {
         0xEE | 0xEF => byte + 0x10,
         other => other,
@@ -258,7 +258,7 @@ mod tests {
         for a in words {
             for b in words {
                 assert_eq!(
-                    utf16_order(a, b),
+                    compare_utf16(a, b),
                     a.encode_utf16().cmp(b.encode_utf16()),
                     "{a:?} {b:?}"
                 );

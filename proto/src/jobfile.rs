@@ -46,7 +46,7 @@ pub enum JobFileError {
 /// The section of a record that is being written as YAML. The section determines the order of keys,
 /// and whether timestamps may be written without quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JobFileSection {
+enum JobFileSectionKind {
     Top,
     Request,
     Tls,
@@ -63,24 +63,24 @@ enum JobFileSection {
     Foreign,
 }
 
-impl JobFileSection {
-    fn section_for_key(self, key: &str) -> JobFileSection {
+impl JobFileSectionKind {
+    fn section_for_key(self, key: &str) -> JobFileSectionKind {
         match (self, key) {
-            (JobFileSection::Top, "request") => JobFileSection::Request,
-            (JobFileSection::Top, "scheduling") => JobFileSection::Scheduling,
-            (JobFileSection::Top, "stages") => JobFileSection::Stages,
-            (JobFileSection::Top, "commands") | (JobFileSection::Addenda, "command") => {
-                JobFileSection::Commands
+            (JobFileSectionKind::Top, "request") => JobFileSectionKind::Request,
+            (JobFileSectionKind::Top, "scheduling") => JobFileSectionKind::Scheduling,
+            (JobFileSectionKind::Top, "stages") => JobFileSectionKind::Stages,
+            (JobFileSectionKind::Top, "commands") | (JobFileSectionKind::Addenda, "command") => {
+                JobFileSectionKind::Commands
             }
-            (JobFileSection::Top, "result") => JobFileSection::Result,
-            (JobFileSection::Top, "change") => JobFileSection::Change,
-            (JobFileSection::Top, "nodes") => JobFileSection::Nodes,
-            (JobFileSection::Top, "parameters")
-            | (JobFileSection::Request, "headers")
-            | (JobFileSection::Result, _)
-            | (JobFileSection::Change, "old" | "value")
-            | (JobFileSection::Foreign, _) => JobFileSection::Foreign,
-            (JobFileSection::Request, "tls") => JobFileSection::Tls,
+            (JobFileSectionKind::Top, "result") => JobFileSectionKind::Result,
+            (JobFileSectionKind::Top, "change") => JobFileSectionKind::Change,
+            (JobFileSectionKind::Top, "nodes") => JobFileSectionKind::Nodes,
+            (JobFileSectionKind::Top, "parameters")
+            | (JobFileSectionKind::Request, "headers")
+            | (JobFileSectionKind::Result, _)
+            | (JobFileSectionKind::Change, "old" | "value")
+            | (JobFileSectionKind::Foreign, _) => JobFileSectionKind::Foreign,
+            (JobFileSectionKind::Request, "tls") => JobFileSectionKind::Tls,
             (part, _) => part,
         }
     }
@@ -88,7 +88,7 @@ impl JobFileSection {
     /// The keys that are written first, in this order. All other keys follow in byte order.
     const fn key_order(self) -> &'static [&'static str] {
         match self {
-            JobFileSection::Top => &[
+            JobFileSectionKind::Top => &[
                 "format",
                 "job",
                 "audit",
@@ -107,25 +107,25 @@ impl JobFileSection {
                 "change",
                 "nodes",
             ],
-            JobFileSection::Request => {
+            JobFileSectionKind::Request => {
                 &["protocol", "path", "peer", "tls", "user_agent", "headers", "request_id", "bytes"]
             }
-            JobFileSection::Tls => &["version", "cipher", "client_certificate"],
-            JobFileSection::Scheduling => {
+            JobFileSectionKind::Tls => &["version", "cipher", "client_certificate"],
+            JobFileSectionKind::Scheduling => {
                 &["master", "term", "locks", "base_revision", "waited_us"]
             }
-            JobFileSection::Stages => {
+            JobFileSectionKind::Stages => {
                 &["submitted", "scheduled", "executed", "finished", "committed"]
             }
-            JobFileSection::Commands => {
+            JobFileSectionKind::Commands => {
                 &["name", "node", "started", "ended", "result", "status", "evidence", "output"]
             }
-            JobFileSection::Result => &["result_code", "result_desc", "result_revision"],
-            JobFileSection::Change => &["op", "path", "old", "value"],
-            JobFileSection::Nodes => &["applied", "pending"],
-            JobFileSection::Chain => &["index", "previous", "this"],
-            JobFileSection::Addenda => &["format", "addendum", "time", "command", "note"],
-            JobFileSection::Foreign => &[],
+            JobFileSectionKind::Result => &["result_code", "result_desc", "result_revision"],
+            JobFileSectionKind::Change => &["op", "path", "old", "value"],
+            JobFileSectionKind::Nodes => &["applied", "pending"],
+            JobFileSectionKind::Chain => &["index", "previous", "this"],
+            JobFileSectionKind::Addenda => &["format", "addendum", "time", "command", "note"],
+            JobFileSectionKind::Foreign => &[],
         }
     }
 
@@ -142,12 +142,12 @@ impl JobFileSection {
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
     let mut emitter = JobYamlEmitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
-        for (key, value) in JobFileSection::Top.sorted_entries(map) {
+        for (key, value) in JobFileSectionKind::Top.sorted_entries(map) {
             emitter.write_key_value(
                 0,
                 key,
                 value,
-                (JobFileSection::Top.section_for_key(key), SECTIONS.contains(&key)),
+                (JobFileSectionKind::Top.section_for_key(key), SECTIONS.contains(&key)),
             );
         }
     }
@@ -156,12 +156,12 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
             0,
             "addenda",
             &Value::Array(addenda.to_vec()),
-            (JobFileSection::Addenda, true),
+            (JobFileSectionKind::Addenda, true),
         );
     }
     if let Some(link) = link {
         emitter.out.push_str("chain: ");
-        emitter.write_flow_style(&chain_link_json(link), JobFileSection::Chain, usize::MAX);
+        emitter.write_flow_style(&chain_link_json(link), JobFileSectionKind::Chain, usize::MAX);
         emitter.out.push('\n');
     }
     emitter.out

@@ -27,6 +27,6 @@ pub fn mentions(template: &str, key: &str) -> bool {
 
 /// Whether a substituted value makes the argument start with `-`, so that the program would take
 /// the argument for an option.
-pub fn injects_option(template: &str, expanded: &str) -> bool {
+pub fn causes_option_injection(template: &str, expanded: &str) -> bool {
     expanded.starts_with('-') && template.starts_with('{')
 }

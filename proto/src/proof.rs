@@ -31,13 +31,13 @@ const SEAL: &str = "erasable";
 
 /// The digest of a record: SHA-256 of its hashed form. `canonical` is the record's RFC 8785 JSON.
 pub fn digest(canonical: &[u8]) -> Hash {
-    let form = if has_salt(canonical) { encode_for_hashing(canonical) } else { None };
+    let form = if may_contain_salt(canonical) { encode_for_hashing(canonical) } else { None };
     Sha256::digest(form.as_deref().unwrap_or(canonical)).into()
 }
 
 /// Whether the record may contain a salt. This cheap check avoids parsing the many records without
 /// one.
-fn has_salt(canonical: &[u8]) -> bool {
+fn may_contain_salt(canonical: &[u8]) -> bool {
     const KEY: &[u8] = br#""salt":"#;
     static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(KEY));
     FINDER.find(canonical).is_some()

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum RolloutStep {
+pub enum TemplateRolloutStep {
     /// Renders the template's files without writing them. Also checks the node's settings, and
     /// whether the installed files were changed locally (drift).
     Prepare,
@@ -24,7 +24,7 @@ pub enum RolloutStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct RolloutReport {
+pub struct TemplateRolloutStepResult {
     /// Whether the rendered files differed from the installed ones, or the template's reload
     /// command still had to run.
     pub is_changed: bool,
@@ -42,7 +42,7 @@ pub struct RolloutReport {
 /// command's key follows the prefix.
 pub const HEADING_PREFIX: &str = "-- ";
 
-impl RolloutReport {
+impl TemplateRolloutStepResult {
     /// Returns the start of the failed command's output, as one line. `error` names the command,
     /// and the output is taken from the step's `log`. The report does not carry the output itself,
     /// because secrets are redacted only in the log.

@@ -292,7 +292,7 @@ fn every_job_is_registered_and_lies_in_the_folder_of_its_group() {
     });
     let misplaced = jobs.filter(|file| {
         let group = file.path.rsplit('/').nth(1).unwrap_or_default();
-        tiebeam_jobs::find_job_or_internal(file.stem()).map_or_else(
+        tiebeam_jobs::find_public_or_internal_job(file.stem()).map_or_else(
             || !registry.contains(&format!("{group}::{}::JOB", file.stem())),
             |job| job.declaration.group != group,
         )

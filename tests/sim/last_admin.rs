@@ -11,7 +11,8 @@ use std::sync::Arc;
 use tiebeam_core::fixture;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
+    Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
+    SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
 use tiebeam_jobs::environment_traits::DerivedSecretHashAndNonce;
@@ -26,7 +27,7 @@ type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A world that hashes passwords and has nothing else.
 struct PasswordOnlyWorld;
 
-impl stub::StubWorld for PasswordOnlyWorld {
+impl stub::StubJobEnvironment for PasswordOnlyWorld {
     fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
@@ -86,7 +87,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Plans the job against `state`, as the master does with its latest State.
-fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobPlan) {
+fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobReadsWritesAndOutput) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
     let params = job_call_validation::check_params(&job.declaration, given).expect("well formed");
@@ -101,7 +102,7 @@ fn apply(
     state: &mut State,
     admitted: &State,
     ask: &AdminJobCall,
-    planned: &(Params, JobPlan),
+    planned: &(Params, JobReadsWritesAndOutput),
 ) -> bool {
     let declaration = &tiebeam_jobs::find_job(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
@@ -199,7 +200,7 @@ fn interleavings() -> Vec<[Step; 4]> {
 /// Runs the two calls in this order; a stale plan is made again at once, as the master does.
 fn race(asks: &[AdminJobCall; 2], order: &[Step; 4]) -> State {
     let mut state = two_administrators();
-    let mut planned: [Option<(State, (Params, JobPlan))>; 2] = [None, None];
+    let mut planned: [Option<(State, (Params, JobReadsWritesAndOutput))>; 2] = [None, None];
     for step in order {
         match *step {
             Step::Plan(who) => planned[who] = Some((state.clone(), plan(&state, &asks[who]))),

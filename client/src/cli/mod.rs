@@ -57,7 +57,7 @@ pub fn main() -> ExitCode {
     let mut session = CliSession::new(options, screen);
     match commands::dispatch_subcommand(&matches, &mut session) {
         Ok(exit) => {
-            session.refresh_member_cache();
+            session.refresh_node_address_cache();
             exit.into()
         }
         Err(failure) => report_failure(&session.add_login_hint(failure), json),

@@ -77,7 +77,7 @@ impl HashChainSegmentCollector {
     }
 
     /// Checks that the lines of all files are one chain.
-    pub(super) fn join_and_verify(mut self) -> MergedHashChain {
+    pub(super) fn merge_and_verify_segments(mut self) -> MergedHashChain {
         self.runs.sort_by_key(|run| run.first);
         let mut findings = Vec::new();
         let mut before = None::<&HashChainSegment>;

@@ -30,7 +30,7 @@ fn with_result_plan(plan: Value) -> tiebeam::ResultObject {
 }
 
 fn render_follow(screen: &OutputSettings) -> String {
-    let facts = job_status::updates_since_poll(&Value::Null, &replies::record());
+    let facts = job_status::status_changes_since_last_poll(&Value::Null, &replies::record());
     let mut text: String = facts.iter().map(|fact| fact.render("11.42", screen)).collect();
     text.push_str("-- events --\n");
     for event in replies::events() {

@@ -57,7 +57,7 @@ impl ApiToken {
 
     /// Whether a use of the token at `now` should be written to the raft log. That is so if the
     /// token is unused, or its last recorded use is at least an hour away from `now`.
-    pub fn is_last_used_outdated(&self, now: Time) -> bool {
+    pub fn should_record_use(&self, now: Time) -> bool {
         self.last_used.is_none_or(|last| now.0.abs_diff(last.0) >= USE_INTERVAL_US.unsigned_abs())
     }
 

@@ -116,12 +116,12 @@ pub fn bucket_of(path: &str) -> &str {
 }
 
 /// The user name that the history shows for a client that logged in with this bucket's password.
-pub fn history_user_for_bucket(bucket: &str) -> String {
+pub fn pseudo_user_for_bucket(bucket: &str) -> String {
     format!("{LOGIN_PREFIX}{bucket}")
 }
 
 /// Returns the bucket's name if `user` has the form `bucket:NAME`.
-pub fn bucket_of_history_user(user: &str) -> Option<&str> {
+pub fn bucket_of_pseudo_user(user: &str) -> Option<&str> {
     user.strip_prefix(LOGIN_PREFIX)
 }
 
@@ -181,7 +181,7 @@ impl State {
     ///
     /// # Errors
     /// The first rule that forbids it.
-    pub fn check_file_put(&self, path: &str, bytes: u64) -> Result<(), BucketUploadError> {
+    pub fn check_bucket_upload(&self, path: &str, bytes: u64) -> Result<(), BucketUploadError> {
         check_file_path(path).map_err(BucketUploadError::InvalidPath)?;
         let bucket = bucket_of(path);
         if !self.has_bucket(bucket) {
@@ -225,7 +225,7 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn apply_file_change(&mut self, change: &BucketFileChange, job: &Arc<str>) {
+    pub(crate) fn apply_bucket_file_change(&mut self, change: &BucketFileChange, job: &Arc<str>) {
         match change {
             BucketFileChange::Put { path, content: FileDigestAndSize { sha256, bytes } } => {
                 let file = BucketFile { sha256: *sha256, bytes: *bytes, job: job.clone() };
@@ -248,7 +248,7 @@ mod tests {
 
     fn put(state: &mut State, path: &str) {
         let content = FileDigestAndSize { sha256: FileDigest::of(path.as_bytes()), bytes: 1 };
-        state.apply_file_change(
+        state.apply_bucket_file_change(
             &BucketFileChange::Put { path: path.to_owned(), content },
             &"11.1".into(),
         );
@@ -273,12 +273,12 @@ mod tests {
         put(&mut state, "plugins/a/b");
         put(&mut state, "plugins/a.txt");
         let in_the_way = Err(BucketUploadError::InTheWay("plugins/a/b".into()));
-        assert_eq!(state.check_file_put("plugins/a", 0), in_the_way);
-        assert_eq!(state.check_file_put("plugins/a/b/c", 0), in_the_way);
+        assert_eq!(state.check_bucket_upload("plugins/a", 0), in_the_way);
+        assert_eq!(state.check_bucket_upload("plugins/a/b/c", 0), in_the_way);
         for path in ["plugins/a/b", "plugins/a/bc", "plugins/ab"] {
-            assert_eq!(state.check_file_put(path, FILE_BYTES_MAX), Ok(()), "{path}");
+            assert_eq!(state.check_bucket_upload(path, FILE_BYTES_MAX), Ok(()), "{path}");
         }
-        let too_large = state.check_file_put("plugins/c", FILE_BYTES_MAX + 1);
+        let too_large = state.check_bucket_upload("plugins/c", FILE_BYTES_MAX + 1);
         assert_eq!(too_large, Err(BucketUploadError::TooLarge));
     }
 
@@ -286,8 +286,11 @@ mod tests {
     fn a_full_list_takes_only_replacements() {
         let mut state = State { feature_level: feature_level::FILES, ..State::default() };
         (0..FILES_MAX).for_each(|number| put(&mut state, &format!("plugins/{number}")));
-        assert_eq!(state.check_file_put("plugins/new", 0), Err(BucketUploadError::TooManyFiles));
-        assert_eq!(state.check_file_put("plugins/7", 0), Ok(()));
+        assert_eq!(
+            state.check_bucket_upload("plugins/new", 0),
+            Err(BucketUploadError::TooManyFiles)
+        );
+        assert_eq!(state.check_bucket_upload("plugins/7", 0), Ok(()));
     }
 
     #[test]
@@ -295,7 +298,7 @@ mod tests {
         let mut state = State::default();
         ["ml/a", "ml/b/c", "ml2/a", "ml.x/a"].into_iter().for_each(|path| put(&mut state, path));
         let before = state.files.clone();
-        state.apply_file_change(
+        state.apply_bucket_file_change(
             &BucketFileChange::DeleteAll { bucket: "ml".into() },
             &"11.2".into(),
         );

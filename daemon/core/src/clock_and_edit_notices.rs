@@ -40,7 +40,7 @@ pub const PATHS_MAX: usize = 8;
 
 impl NodeClockOrConfigEditNotice {
     /// Whether the notice is short enough for the log.
-    pub fn is_within_limits(&self) -> bool {
+    pub fn fits_log_size_limits(&self) -> bool {
         match self {
             NodeClockOrConfigEditNotice::Clock { .. } => true,
             NodeClockOrConfigEditNotice::HandEdit { kept, paths, .. } => {
@@ -81,11 +81,13 @@ mod tests {
             kept,
             paths: Vec::new(),
         };
-        assert!(edit(None).is_within_limits() && edit(Some("e".repeat(255))).is_within_limits());
-        assert!(!edit(Some("e".repeat(256))).is_within_limits());
+        assert!(
+            edit(None).fits_log_size_limits() && edit(Some("e".repeat(255))).fits_log_size_limits()
+        );
+        assert!(!edit(Some("e".repeat(256))).fits_log_size_limits());
         assert!(
             NodeClockOrConfigEditNotice::Clock { node: 11, off_s: Some(i64::MAX), right: false }
-                .is_within_limits()
+                .fits_log_size_limits()
         );
     }
 }

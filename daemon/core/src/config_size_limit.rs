@@ -18,7 +18,7 @@ pub const FULL_CONFIG_HINT: &str =
 /// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
 
-fn may_exceed_size_limit(path: &ConfigPath) -> bool {
+fn is_allowed_over_size_limit(path: &ConfigPath) -> bool {
     let names: Vec<_> = path.segments().collect();
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
     match names[..] {
@@ -33,7 +33,7 @@ fn may_exceed_size_limit(path: &ConfigPath) -> bool {
 impl State {
     /// Returns `config` with `value` set at `path` under the next revision, unless that exceeds the
     /// size limit.
-    pub(crate) fn config_with_value_if_fits(
+    pub(crate) fn with_value_within_size_limit(
         &self,
         config: &ConfigTree,
         path: &ConfigPath,
@@ -45,7 +45,7 @@ impl State {
             return Ok(changed);
         }
         let fits_reserve =
-            may_exceed_size_limit(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
+            is_allowed_over_size_limit(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
         if self.feature_level >= feature_level::ACCOUNTS
             && (bytes <= config.size_bytes() || fits_reserve)
         {
@@ -68,7 +68,8 @@ mod tests {
             let value = json!("x".repeat(size));
             loop {
                 let at = ConfigPath::parse(&format!("app/k{count}")).unwrap();
-                let Ok(config) = state.config_with_value_if_fits(&state.config, &at, &value) else {
+                let Ok(config) = state.with_value_within_size_limit(&state.config, &at, &value)
+                else {
                     break;
                 };
                 state.config = config;
@@ -87,7 +88,7 @@ mod tests {
             let state = full_state(level);
             let fits = |path: &str| {
                 state
-                    .config_with_value_if_fits(
+                    .with_value_within_size_limit(
                         &state.config,
                         &ConfigPath::parse(path).unwrap(),
                         &long,
@@ -109,10 +110,10 @@ mod tests {
         let mut state = full_state(feature_level::ACCOUNTS);
         let held = ConfigPath::parse("devices/n1/held").unwrap();
         let hold = json!("y".repeat(60_000));
-        state.config = state.config_with_value_if_fits(&state.config, &held, &hold).unwrap();
+        state.config = state.with_value_within_size_limit(&state.config, &held, &hold).unwrap();
         let set = |bytes: usize| {
             let at = ConfigPath::parse("app/k0").unwrap();
-            state.config_with_value_if_fits(&state.config, &at, &json!("z".repeat(bytes)))
+            state.with_value_within_size_limit(&state.config, &at, &json!("z".repeat(bytes)))
         };
         assert!(set(60_000).is_ok());
         assert!(set(60_001).is_err());

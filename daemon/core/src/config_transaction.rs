@@ -1,11 +1,13 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
-//! yields a [`JobPlan`].
+//! yields a [`JobReadsWritesAndOutput`].
 
 use crate::config_path::ConfigPath;
 use crate::config_tree::{self, ConfigTree, ConfigTreeError};
 use crate::config_validation::ConfigViolation;
 use crate::membership::MemberChange;
-use crate::raft_proposal::{ConfigReadSetEntry, DerivedSecretRef, JobPlan, PlannedStateWrite};
+use crate::raft_proposal::{
+    ConfigReadSetEntry, DerivedSecretRef, JobReadsWritesAndOutput, PlannedStateWrite,
+};
 use crate::replicated_state::State;
 use crate::tree_diff;
 use serde_json::Value;
@@ -96,7 +98,7 @@ impl ConfigTransaction {
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
     /// from `encode_sealed_secret`.
     pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), ConfigTreeError> {
-        self.config = self.base.config_with_value_if_fits(&self.config, path, &value)?;
+        self.config = self.base.with_value_within_size_limit(&self.config, path, &value)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
@@ -149,11 +151,16 @@ impl ConfigTransaction {
         }
     }
 
-    fn into_plan(self, outcome: Outcome, error: Option<String>, output: Option<Value>) -> JobPlan {
+    fn into_plan(
+        self,
+        outcome: Outcome,
+        error: Option<String>,
+        output: Option<Value>,
+    ) -> JobReadsWritesAndOutput {
         let reads =
             self.reads.into_iter().map(|(path, seen)| ConfigReadSetEntry { path, seen }).collect();
         let ok = outcome == Outcome::Ok;
-        JobPlan {
+        JobReadsWritesAndOutput {
             base_revision: self.base.revision,
             reads,
             writes: if ok { self.writes } else { Vec::new() },
@@ -169,12 +176,12 @@ impl ConfigTransaction {
     }
 
     /// Converts the transaction into the plan of a successful job.
-    pub fn into_ok_plan(self, output: Option<Value>) -> JobPlan {
+    pub fn into_ok_plan(self, output: Option<Value>) -> JobReadsWritesAndOutput {
         self.into_plan(Outcome::Ok, None, output)
     }
 
     /// Converts the transaction into the plan of an unsuccessful job, and discards the writes.
-    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobPlan {
+    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobReadsWritesAndOutput {
         self.into_plan(outcome, Some(error), None)
     }
 }

@@ -165,7 +165,7 @@ impl ConfigNode {
 }
 
 /// The secret's digest, if `value` is an encrypted (sealed) secret.
-pub fn sealed_digest(value: &Value) -> Option<&str> {
+pub fn sealed_secret_digest(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get(SEALED)?.as_array()?.get(1)?.as_str()
 }
@@ -541,7 +541,7 @@ fn build_node(
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
         return Err(ConfigTreeError::TooDeep(at.clone()));
     }
-    let object = value.as_object().filter(|_| sealed_digest(value).is_none());
+    let object = value.as_object().filter(|_| sealed_secret_digest(value).is_none());
     let Some(object) = object else {
         let leaf = new_leaf(value.clone(), revision);
         if leaf.bytes > CONFIG_LIMITS.0 {

@@ -75,7 +75,7 @@ pub fn validate_config(
     }
     if touched.contains("app") || touched.contains("schemas") {
         check_app_section(new, changes)?;
-        crate::feature_level::check_upgrade_test_rule(new, level)?;
+        crate::feature_level::check_test_only_next_level_rule(new, level)?;
     }
     Ok(())
 }
@@ -282,7 +282,7 @@ pub fn check_against_schema(
 
 /// Validates a plaintext secret for the path `place` against the schemas that mark that path as
 /// secret. Call this before encrypting the secret, because nothing can validate it afterwards.
-pub fn check_secret(
+pub fn check_secret_against_schemas(
     tree: &ConfigTree,
     place: &ConfigPath,
     secret: &Value,
@@ -432,7 +432,8 @@ mod tests {
             (at(&["app", "db", "pin"]), json!(4_711), None),
             (at(&["app", "db", "pin"]), json!("canary"), Some("/properties/pin/type")),
         ] {
-            let found = check_secret(&tree, &place, &secret).map_err(|wrong| wrong.to_string());
+            let found = check_secret_against_schemas(&tree, &place, &secret)
+                .map_err(|wrong| wrong.to_string());
             let text = found.err().unwrap_or_default();
             assert_eq!(text.is_empty(), wrong.is_none(), "{place}: {text}");
             assert!(text.contains(wrong.unwrap_or_default()), "{text}");

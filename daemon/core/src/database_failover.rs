@@ -27,7 +27,7 @@ pub struct WalPosition {
 /// The database instances that must report their WAL positions before a new primary is elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FailoverElectionRule {
+pub enum FailoverElectionQuorum {
     /// The election needs the WAL position of the most recent primary (`last`), or those of all
     /// standbys in a non-empty `quorum`.
     #[default]
@@ -67,7 +67,7 @@ pub struct DatabaseFailoverState {
     pub fork: WalPosition,
     /// The node to elect if several instances report the same highest WAL position.
     pub prefer: Option<u32>,
-    pub needs: FailoverElectionRule,
+    pub needs: FailoverElectionQuorum,
     /// The standbys that commits wait for. Any one of them is enough.
     pub synchronous: BTreeSet<u32>,
     /// The version of the `synchronous` set. It increases whenever a step sets it, so that steps
@@ -106,7 +106,7 @@ pub struct DatabaseFailoverState {
 pub enum DatabaseFailoverStep {
     /// Begins the election of a primary. The new epoch is greater than both the current epoch and
     /// the field `above`.
-    Elect { prefer: Option<u32>, needs: FailoverElectionRule, above: u32, why: String },
+    Elect { prefer: Option<u32>, needs: FailoverElectionQuorum, above: u32, why: String },
     /// Ends the election, and chooses the primary from the WAL positions that the nodes reported.
     /// If a forced election starts a new generation of the database's data, its number (`base`) is
     /// greater than `highest_base`, the highest that an instance reported.
@@ -189,11 +189,11 @@ impl DatabaseFailoverState {
     /// Whether enough nodes have reported their WAL positions to elect a primary without losing
     /// commits. That takes the most recent primary, or all standbys in `quorum`.
     pub fn has_enough_election_reports(&self, has_reported: impl Fn(u32) -> bool) -> bool {
-        has_reported(self.last) || self.has_whole_quorum_reported(&has_reported)
+        has_reported(self.last) || self.have_quorum_standbys_reported(&has_reported)
     }
 
     /// Whether `quorum` is not empty and every standby in it has reported its WAL position.
-    pub fn has_whole_quorum_reported(&self, has_reported: impl Fn(u32) -> bool) -> bool {
+    pub fn have_quorum_standbys_reported(&self, has_reported: impl Fn(u32) -> bool) -> bool {
         !self.quorum.is_empty() && self.quorum.iter().all(|node| has_reported(*node))
     }
 
@@ -204,10 +204,10 @@ impl DatabaseFailoverState {
         match step {
             DatabaseFailoverStep::Elect { prefer, needs, above, why } => {
                 let Some(epoch) = self.epoch.max(*above).checked_add(1) else { return false };
-                if self.held && *needs == FailoverElectionRule::Usual {
+                if self.held && *needs == FailoverElectionQuorum::Usual {
                     return false;
                 }
-                if !is_electing || *needs != FailoverElectionRule::Usual {
+                if !is_electing || *needs != FailoverElectionQuorum::Usual {
                     self.needs = *needs;
                 }
                 self.epoch = epoch;
@@ -256,7 +256,7 @@ impl DatabaseFailoverState {
     }
 
     fn elect_primary(&mut self, reports: &BTreeMap<u32, WalPosition>, new_base: u64) -> bool {
-        let is_usual = self.needs == FailoverElectionRule::Usual;
+        let is_usual = self.needs == FailoverElectionQuorum::Usual;
         if is_usual && !self.has_enough_election_reports(|node| reports.contains_key(&node)) {
             return false;
         }
@@ -282,7 +282,7 @@ impl DatabaseFailoverState {
         self.last = winner;
         self.won_epoch = self.epoch;
         self.fork = fork;
-        self.needs = FailoverElectionRule::Usual;
+        self.needs = FailoverElectionQuorum::Usual;
         self.generation += 1;
         true
     }
@@ -291,7 +291,7 @@ impl DatabaseFailoverState {
 #[cfg(test)]
 mod tests {
     use super::DatabaseFailoverStep::{Confirmed, Elect, Elected, Synchronous};
-    use super::FailoverElectionRule::{All, Any, Usual};
+    use super::FailoverElectionQuorum::{All, Any, Usual};
     use super::*;
 
     /// Node 11 is the primary, and `standbys` are confirmed.
@@ -304,7 +304,7 @@ mod tests {
         state
     }
 
-    fn elect(needs: FailoverElectionRule) -> DatabaseFailoverStep {
+    fn elect(needs: FailoverElectionQuorum) -> DatabaseFailoverStep {
         Elect { prefer: None, needs, above: 0, why: String::new() }
     }
 

@@ -43,7 +43,7 @@ pub struct EnqueueDeferredJob {
 
 impl Job {
     /// Whether the job's deadline starts only when it leaves the queue.
-    pub fn excludes_queue_from_deadline(&self) -> bool {
+    pub fn deadline_starts_after_queue(&self) -> bool {
         self.start.is_some_and(|start| start.is_patient)
     }
 }

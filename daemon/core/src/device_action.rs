@@ -53,7 +53,7 @@ pub struct ActionOnDevice {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceCommandFlags {
+pub struct DeviceCommandStopAndPermitFlags {
     /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
     pub expires: bool,
     /// The command is sent to the device itself. The job's first such command consumes a use of a
@@ -63,9 +63,9 @@ pub struct DeviceCommandFlags {
     pub restores: bool,
 }
 
-impl DeviceCommandFlags {
+impl DeviceCommandStopAndPermitFlags {
     pub(crate) fn is_default(&self) -> bool {
-        *self == DeviceCommandFlags::default()
+        *self == DeviceCommandStopAndPermitFlags::default()
     }
 }
 
@@ -114,7 +114,7 @@ impl JobNodeCommand {
 
 impl Job {
     /// The action that this job performs itself, not through a child job.
-    pub fn own_device_action(&self) -> Option<&ActionOnDevice> {
+    pub fn direct_device_action(&self) -> Option<&ActionOnDevice> {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
@@ -125,7 +125,7 @@ impl Job {
     }
 
     /// This job's key among the child jobs of `parent`, if it is one of them.
-    pub fn key_within_parent(&self, parent: &Job) -> Option<&str> {
+    pub fn child_key_under_parent(&self, parent: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
     }
 }
@@ -164,6 +164,6 @@ impl State {
 
     /// The live child job of `parent` with this key, if any.
     pub fn live_child_by_key(&self, parent: &Job, key: &str) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.key_within_parent(parent) == Some(key))
+        self.jobs.values().find(|job| job.child_key_under_parent(parent) == Some(key))
     }
 }

@@ -98,7 +98,7 @@ impl State {
 
 /// Validates the configuration's `app` section with a test-only rule, which simulates a rule of the
 /// next version.
-pub(crate) fn check_upgrade_test_rule(
+pub(crate) fn check_test_only_next_level_rule(
     tree: &ConfigTree,
     level: u32,
 ) -> Result<(), ConfigViolation> {

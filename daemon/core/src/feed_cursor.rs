@@ -29,7 +29,7 @@ impl State {
         after.max(self.fed.get(feed).copied()).unwrap_or(0)
     }
 
-    pub(crate) fn apply_feed_cursor(
+    pub(crate) fn apply_advance_feed_cursor(
         &mut self,
         AdvanceFeedCursorProposal { feed, cursor }: &AdvanceFeedCursorProposal,
     ) -> ApplyResult {

@@ -82,7 +82,7 @@ pub fn command_ended_entry(result: &str) -> Body {
 /// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
     Body::Intent(CommandRunIntent {
-        terms: crate::device_action::DeviceCommandFlags::default(),
+        terms: crate::device_action::DeviceCommandStopAndPermitFlags::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,

@@ -66,7 +66,7 @@ impl UsedRequestIdTable {
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
         let estimated_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));
-        uuid_v7_ms(key).is_some_and(|made| made <= self.floor_ms.min(estimated_ms))
+        uuid_v7_timestamp_ms(key).is_some_and(|made| made <= self.floor_ms.min(estimated_ms))
     }
 
     /// Records that the key was used, and evicts keys that are too old or exceed the limit.
@@ -128,7 +128,7 @@ fn user_scoped_key(user: &str, key: &str) -> String {
 }
 
 /// The timestamp of a UUIDv7, in milliseconds since 1970; `None` if the string is not a UUIDv7.
-fn uuid_v7_ms(text: &str) -> Option<i64> {
+fn uuid_v7_timestamp_ms(text: &str) -> Option<i64> {
     let dashes = [8, 13, 18, 23];
     let well_formed = text.len() == 36
         && text.bytes().enumerate().all(|(at, byte)| {

@@ -362,7 +362,7 @@ pub fn check_params(
 
 /// Returns a warning for each number or boolean that arrived in place of a string. The caller's
 /// parser may have turned `010` into 8. The warnings omit the values, because they may be secrets.
-pub fn warn_about_non_string_values(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
+pub fn non_string_value_warnings(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
     fn has_number_or_bool(value: &Value) -> bool {
         match value {
             Value::Number(_) | Value::Bool(_) => true,

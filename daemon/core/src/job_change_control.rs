@@ -20,5 +20,5 @@ pub struct JobChangeControlOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<ScheduledRun>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plugin: Option<crate::plugins::PluginVersion>,
+    pub plugin: Option<crate::plugins::PluginNameVersionDigest>,
 }

@@ -216,7 +216,7 @@ impl Param {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExecutionMode {
+pub enum JobExecutionMode {
     /// The job function runs before anything is proposed, and the entire job is one log entry.
     Once,
     /// The job may run commands. It is submitted and scheduled first, and then run.
@@ -239,7 +239,7 @@ pub struct JobDeclaration {
     /// The group under which the job is listed.
     pub group: &'static str,
     pub kind: Kind,
-    pub execution: ExecutionMode,
+    pub execution: JobExecutionMode,
     /// A one-line description.
     pub summary: &'static str,
     /// The full description, in Markdown.
@@ -316,7 +316,7 @@ impl JobDeclaration {
         name: "",
         group: "",
         kind: Kind::Read,
-        execution: ExecutionMode::Once,
+        execution: JobExecutionMode::Once,
         summary: "",
         description: "",
         params: &[],
@@ -348,7 +348,7 @@ impl JobDeclaration {
     /// Default values for declaring a job that runs actions on nodes.
     pub const ACT: JobDeclaration = JobDeclaration {
         kind: Kind::Act,
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         deadline_s: Some(3600),
         ..JobDeclaration::READ
     };

@@ -1,6 +1,6 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
-use crate::device_action::DeviceCommandFlags;
+use crate::device_action::DeviceCommandStopAndPermitFlags;
 use crate::job_change_control::JobChangeControlOptions;
 use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{JobSubmission, RequiredJobRights};
@@ -28,7 +28,8 @@ pub struct Job {
     pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds or waits for.
     pub locks: Arc<[JobPathLock]>,
-    /// The encrypted parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
+    /// The encrypted parameters for the job function. Set only for jobs with
+    /// `JobExecutionMode::Long`.
     pub inputs: Option<String>,
     /// Cluster time of the job's submission.
     pub submitted_us: u64,
@@ -75,8 +76,8 @@ pub struct JobNodeCommand {
     /// Whether the command's node was removed before the result was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    #[serde(default, skip_serializing_if = "DeviceCommandFlags::is_default")]
-    pub terms: DeviceCommandFlags,
+    #[serde(default, skip_serializing_if = "DeviceCommandStopAndPermitFlags::is_default")]
+    pub terms: DeviceCommandStopAndPermitFlags,
     /// The result that the program wrote for the job, encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_result: Option<String>,

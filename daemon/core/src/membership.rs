@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Whether the membership change is valid for the current members.
-    pub fn can_change_member(&self, change: &MemberChange) -> bool {
+    pub fn is_member_change_valid(&self, change: &MemberChange) -> bool {
         let find_member = |node: &u32, raft_id: &u64| {
             self.members.get(node).filter(|member| member.raft_id == *raft_id)
         };

@@ -21,7 +21,7 @@ pub const SECTION: &str = "plugins";
 const LOCK_VALUE_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PluginEntry {
+pub struct InstalledPlugin {
     pub version: String,
     /// The archive's path in the bucket `plugins`.
     pub file: String,
@@ -32,7 +32,7 @@ pub struct PluginEntry {
 
 /// The version of a plug-in for which a call was admitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PluginVersion {
+pub struct PluginNameVersionDigest {
     pub name: String,
     pub version: String,
     pub sha256: FileDigest,
@@ -41,14 +41,14 @@ pub struct PluginVersion {
 /// One job of one version of a plug-in.
 #[derive(Debug)]
 pub struct InstalledPluginJob {
-    pub plugin: PluginVersion,
+    pub plugin: PluginNameVersionDigest,
     pub archive_bytes: u64,
     pub name: String,
     pub spec: PluginJob,
 }
 
-pub fn plugin_entry(config: &ConfigTree, name: &str) -> Option<PluginEntry> {
-    PluginEntry::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
+pub fn plugin_entry(config: &ConfigTree, name: &str) -> Option<InstalledPlugin> {
+    InstalledPlugin::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
 }
 
 pub fn plugin_names(config: &ConfigTree) -> Vec<String> {
@@ -96,7 +96,7 @@ impl InstalledPluginJob {
         let mut arguments = Vec::new();
         for template in &self.spec.run {
             let Some(argument) = self.expand_placeholders(template, params) else { continue };
-            if placeholders::injects_option(template, &argument) {
+            if placeholders::causes_option_injection(template, &argument) {
                 let name = template.trim_start_matches('{').split('}').next().unwrap_or_default();
                 let why = "it may not begin with `-`, because the program would read an option";
                 return Err(RpcError::invalid(name, why));
@@ -160,8 +160,11 @@ mod tests {
         let spec = json!({"kind": "act", "summary": "s", "locks": ["site/{site}/{page}"],
             "run": ["put", "{site}", "--page={page}", "{print}"],
             "params": [{"name": "site"}, {"name": "page", "type": "int"}]});
-        let plugin =
-            PluginVersion { name: "wiki".into(), version: "1".into(), sha256: FileDigest::of(b"") };
+        let plugin = PluginNameVersionDigest {
+            name: "wiki".into(),
+            version: "1".into(),
+            sha256: FileDigest::of(b""),
+        };
         let spec = PluginJob::deserialize(spec).unwrap();
         let job = InstalledPluginJob { plugin, archive_bytes: 0, name: "wiki_put".into(), spec };
         let params = |value: Value| value.as_object().cloned().unwrap();

@@ -11,7 +11,7 @@
 
 use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceCommandFlags, JobPermitScope};
+use crate::device_action::{DeviceCommandStopAndPermitFlags, JobPermitScope};
 use crate::device_permit::Permit;
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
 use crate::node_observation::AuditObservationBatch;
@@ -101,7 +101,7 @@ pub struct JobSubmission {
     /// be the seed, because apply assigns the id later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
-    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
+    /// The sealed parameters for the job function. Set only for jobs with `JobExecutionMode::Long`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
     /// Metadata of the request, for the record.
@@ -232,7 +232,7 @@ impl DerivedSecretRef {
 
 /// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JobPlan {
+pub struct JobReadsWritesAndOutput {
     /// The revision on which the plan is based.
     pub base_revision: u64,
     /// Every path that the job function read.
@@ -264,10 +264,14 @@ pub struct JobPlan {
     pub open: Vec<String>,
 }
 
-impl JobPlan {
+impl JobReadsWritesAndOutput {
     /// Creates the result of a job that did not succeed and changes nothing.
-    pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> JobPlan {
-        JobPlan {
+    pub fn unsuccessful(
+        base_revision: u64,
+        outcome: Outcome,
+        error: impl Into<String>,
+    ) -> JobReadsWritesAndOutput {
+        JobReadsWritesAndOutput {
             base_revision,
             reads: Vec::new(),
             writes: Vec::new(),
@@ -287,7 +291,7 @@ impl JobPlan {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SingleEntryJobProposal {
     pub submission: JobSubmission,
-    pub plan: JobPlan,
+    pub plan: JobReadsWritesAndOutput,
     /// When each stage was reached.
     pub times: Stages,
 }
@@ -309,8 +313,8 @@ pub struct CommandRunIntent {
     pub deadline_us: u64,
     /// The time at which the master proposed to run the command.
     pub time: Time,
-    #[serde(default, skip_serializing_if = "DeviceCommandFlags::is_default")]
-    pub terms: DeviceCommandFlags,
+    #[serde(default, skip_serializing_if = "DeviceCommandStopAndPermitFlags::is_default")]
+    pub terms: DeviceCommandStopAndPermitFlags,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -326,12 +330,12 @@ pub struct CommandEnded {
     pub sealed_result: Option<String>,
 }
 
-/// Finishes a job with `ExecutionMode::Long`.
+/// Finishes a job with `JobExecutionMode::Long`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FinishJobProposal {
     /// The job's sequence number.
     pub job: u64,
-    pub plan: JobPlan,
+    pub plan: JobReadsWritesAndOutput,
     /// The time at which the job function started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
@@ -387,12 +391,12 @@ bodies! {
     /// A job whose submission and result are both in this log entry.
     RunOnce(Box<SingleEntryJobProposal>) = 2,
     /// The scheduler either acquires a waiting job's locks or declines the job.
-    Schedule(ScheduleJobProposal) = 3,
+    Schedule(StartWaitingJobProposal) = 3,
     /// A command is about to be started.
     Intent(CommandRunIntent) = 4,
     /// A command ended.
     CommandEnded(Box<CommandEnded>) = 5,
-    /// A job with `ExecutionMode::Long` finished.
+    /// A job with `JobExecutionMode::Long` finished.
     Finish(Box<FinishJobProposal>) = 6,
     /// The master has finished waiting for the members to apply these jobs' changes.
     Committed(MarkJobsCommittedProposal) = 7,
@@ -457,7 +461,7 @@ pub struct MidJobLockProposal {
 
 /// The scheduler's proposal to start a waiting job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ScheduleJobProposal {
+pub struct StartWaitingJobProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The time at which the job was scheduled.

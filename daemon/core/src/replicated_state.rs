@@ -93,7 +93,7 @@ pub struct UserPasswordCredential {
 
 impl UserPasswordCredential {
     /// The hash of the one-time secret, unless that has expired.
-    pub fn one_time_hash(&self, now: ClusterAndWallTime) -> Option<&str> {
+    pub fn unexpired_one_time_secret_hash(&self, now: ClusterAndWallTime) -> Option<&str> {
         let (hash, expires_us) = self.one_time.as_ref()?;
         now.is_before_expiry(*expires_us, self.one_time_until).then_some(hash)
     }
@@ -142,7 +142,7 @@ impl HistoryDigestChainHead {
 /// The cluster time and the number of read jobs at one point in the history. Retention uses these
 /// checkpoints to compute the age and number of later read-job records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadJobRetentionCheckpoint {
+pub struct ReadOnlyJobRetentionMark {
     /// The cluster time at the checkpoint.
     pub clock_us: u64,
     /// The value of `HistoryChainEnds::reads` at the checkpoint.
@@ -278,7 +278,7 @@ pub struct State {
     /// Checkpoints for the retention of read-job records, keyed by the index of the newest record
     /// when each was taken. Checkpoints below `chain.reads_below` are removed.
     #[serde(default)]
-    pub read_marks: OrdMap<u64, ReadJobRetentionCheckpoint>,
+    pub read_marks: OrdMap<u64, ReadOnlyJobRetentionMark>,
 }
 
 /// The rule that allows a call.
@@ -360,7 +360,7 @@ impl State {
 
     /// The revision of a user's entry. Any change to the entry invalidates the user's tokens.
     pub fn user_entry_revision(&self, user: &str) -> Option<u64> {
-        match bucket_files::bucket_of_history_user(user) {
+        match bucket_files::bucket_of_pseudo_user(user) {
             Some(bucket) => self.bucket_write_password_revision(bucket),
             None => self.config.get_by_segments(&["users", user]).map(|node| node.revision()),
         }
@@ -373,7 +373,7 @@ impl State {
 
     /// Whether the user exists and may log in.
     pub fn is_user_enabled(&self, user: &str) -> bool {
-        match bucket_files::bucket_of_history_user(user) {
+        match bucket_files::bucket_of_pseudo_user(user) {
             Some(bucket) => self.bucket_write_password_revision(bucket).is_some(),
             None => self.user_field(user, "login_enabled") == Some(&Value::Bool(true)),
         }
@@ -408,7 +408,7 @@ impl State {
         if !self.is_user_enabled(user) {
             return Err(AccessDenied::Disabled(user.to_owned()));
         }
-        if let Some(bucket) = bucket_files::bucket_of_history_user(user) {
+        if let Some(bucket) = bucket_files::bucket_of_pseudo_user(user) {
             return match needs.bucket.as_deref() == Some(bucket) {
                 true => Ok(MatchedAccessRule::User(user)),
                 false => Err(not_allowed_error(user, needs)),

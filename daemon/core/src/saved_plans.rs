@@ -142,11 +142,15 @@ pub fn plan_mismatch_error(id: &str, difference: &str) -> RpcError {
 
 impl State {
     /// Checks that the submission may use the plan that it names.
-    pub(crate) fn check_plan_usable(&self, submission: &JobSubmission) -> Result<(), RpcError> {
+    pub(crate) fn check_saved_plan_usable(
+        &self,
+        submission: &JobSubmission,
+    ) -> Result<(), RpcError> {
         let Some(controls) = &submission.controls else { return Ok(()) };
         let Some(PlanToApply { id, .. }) = &controls.plan else { return Ok(()) };
         let saved = parse_job_id(id).and_then(|(_, sequence)| self.plans.get(&sequence));
-        let saved = saved.filter(|plan| plan.user == submission.user && self.is_plan_valid(plan));
+        let saved =
+            saved.filter(|plan| plan.user == submission.user && self.is_saved_plan_unexpired(plan));
         let saved = saved.ok_or_else(|| unknown_plan_error(id))?;
         if let Some(job) = &saved.used_by {
             let text = format!("the plan {id} was already used by job {job}");
@@ -158,12 +162,12 @@ impl State {
         Ok(())
     }
 
-    fn is_plan_valid(&self, plan: &SavedPlan) -> bool {
+    fn is_saved_plan_unexpired(&self, plan: &SavedPlan) -> bool {
         self.last_entry_time().is_before_expiry(plan.expires_us, plan.until)
     }
 
     /// Marks the plan that a new job applies as used, and names it in the job's record.
-    pub(crate) fn mark_plan_used(&mut self, job: &mut Job) {
+    pub(crate) fn mark_saved_plan_used(&mut self, job: &mut Job) {
         let Some(id) = job.plan_to_apply().map(|plan| plan.id.clone()) else { return };
         let saved = parse_job_id(&id).and_then(|(_, sequence)| self.plans.get_mut(&sequence));
         if let Some(saved) = saved {
@@ -173,11 +177,11 @@ impl State {
     }
 
     /// Saves a dry run that ended ok. Expired plans and the user's oldest ones are dropped.
-    pub(crate) fn save_plan(&mut self, job: &mut Job, call_digest: String) {
+    pub(crate) fn save_dry_run_plan(&mut self, job: &mut Job, call_digest: String) {
         let user = job.record.user.clone();
         let own = self.plans.iter().rev().filter(|(_, plan)| plan.user == user);
         let surplus = own.skip(PLANS_PER_USER_MAX - 1);
-        let expired = self.plans.iter().filter(|(_, plan)| !self.is_plan_valid(plan));
+        let expired = self.plans.iter().filter(|(_, plan)| !self.is_saved_plan_unexpired(plan));
         for sequence in Vec::from_iter(surplus.chain(expired).map(|(sequence, _)| *sequence)) {
             self.plans.remove(&sequence);
         }

@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    pub(crate) fn rewind_schedules(&mut self) {
+    pub(crate) fn rewind_future_schedule_cursors(&mut self) {
         let now = self.wall;
         let rewind = |(name, cursor): (Arc<str>, ScheduleCursor)| {
             let after = if was_clock_set_back(cursor.after, now) { now } else { cursor.after };

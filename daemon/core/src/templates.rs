@@ -131,7 +131,7 @@ pub fn templates_affected_by(config: &ConfigTree, changes: &[Change]) -> Vec<Str
 
 impl State {
     /// Notes the end of a job, if it was a rollout.
-    pub(crate) fn record_rollout(&mut self, job: &Job, outcome: Outcome, finished: Time) {
+    pub(crate) fn record_template_rollout(&mut self, job: &Job, outcome: Outcome, finished: Time) {
         let recorded =
             job.recorded.get(SCOPE_KEY).filter(|_| &*job.record.name == "template_apply");
         let Some(scope) = recorded.and_then(|value| TemplateRolloutScope::deserialize(value).ok())
@@ -162,7 +162,7 @@ impl State {
         self.rollouts.insert(scope.template, last);
     }
 
-    pub(crate) fn prune_rollouts(&mut self) {
+    pub(crate) fn prune_deleted_template_rollouts(&mut self) {
         let exists = |name: &str| self.config.get_by_segments(&[SECTION, name]).is_some();
         self.rollouts =
             self.rollouts.clone().into_iter().filter(|(name, _)| exists(name)).collect();

@@ -46,7 +46,7 @@ fn collect_changes(
 
 /// Reconstructs the configuration before `changes` from the configuration after them. Secrets are
 /// restored only as their hashes (commitments), so use the result only for reading and comparing.
-pub fn revert_changes(
+pub fn config_before_changes(
     tree: &ConfigTree,
     changes: &[Change],
     revision: u64,
@@ -121,7 +121,7 @@ mod tests {
         let expected =
             [(ChangeOp::Remove, "app/a"), (ChangeOp::Replace, "app/b/c"), (ChangeOp::Add, "app/e")];
         assert_eq!(lines, expected);
-        assert_eq!(revert_changes(&new, &changes, 3).unwrap().hash(), old.hash());
+        assert_eq!(config_before_changes(&new, &changes, 3).unwrap().hash(), old.hash());
     }
 
     #[test]
@@ -133,6 +133,6 @@ mod tests {
         let new = old.set(&app, &with(json!(5)), 2).unwrap();
         let changes = diff_trees(&old, &new, &ConfigPath::root());
         assert!(ConfigPath::parse(&changes[0].path).is_err(), "nobody could write it");
-        assert_eq!(revert_changes(&new, &changes, 3).unwrap().hash(), old.hash());
+        assert_eq!(config_before_changes(&new, &changes, 3).unwrap().hash(), old.hash());
     }
 }

@@ -159,7 +159,7 @@ impl State {
 
     /// Checks that `user` may add an unconfirmed change. Half of the cluster-wide limit is reserved
     /// for administrators.
-    pub(crate) fn check_unconfirmed_limit(&self, user: &str) -> Result<(), String> {
+    pub(crate) fn check_unconfirmed_change_limit(&self, user: &str) -> Result<(), String> {
         let all = self.unconfirmed.len();
         let own = self.unconfirmed.values().filter(|change| *change.user == *user).count();
         let is_admin = self.can_cancel_any_job(user);

@@ -1,7 +1,7 @@
 //! The protocol between the daemon and the agent process that supervises one PostgreSQL instance.
 //! Each message is one line of JSON. Fields may only be added.
 
-use crate::backup_requests::BackupStore;
+use crate::backup_requests::BackupRepositoryConnection;
 use crate::database_config::ResolvedDatabase;
 use crate::volume_node_requests::DatabaseNodeSettings;
 use crate::wal_archive::WalArchiverStatus;
@@ -73,7 +73,7 @@ pub struct PostgresAgentInput {
     pub parameters: BTreeMap<String, String>,
     pub superuser_password: String,
     /// The name and the store of the WAL archive that is in use.
-    pub archive: Option<(String, BackupStore)>,
+    pub archive: Option<(String, BackupRepositoryConnection)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A remote volume as pgBackRest needs it. It has no `Debug`, because it holds a secret.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BackupStore {
+pub struct BackupRepositoryConnection {
     /// `file:///DIRECTORY`, `https://HOST/BUCKET` or `https://BUCKET.HOST`.
     pub url: String,
     pub region: Option<String>,

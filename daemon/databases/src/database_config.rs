@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionRule, SECTION};
+use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum, SECTION};
 
 pub const VOLUMES_SECTION: &str = "volumes";
 /// The key below a database's entry that holds its sealed [`DatabasePasswords`].
@@ -123,7 +123,7 @@ pub struct ResolvedDatabase {
     pub lacks_archive_volume: bool,
 }
 
-fn section_names(state: &State, section: &str) -> Vec<String> {
+fn section_entry_names(state: &State, section: &str) -> Vec<String> {
     let entries = state.config.get_by_segments(&[section]).and_then(|node| node.as_map());
     entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
 }
@@ -136,7 +136,7 @@ fn section_entry<T: DeserializeOwned>(state: &State, section: &str, name: &str) 
 /// All volumes, by name.
 pub fn volumes(state: &State) -> BTreeMap<String, DataVolumeConfig> {
     let named = |name: String| Some((name.clone(), section_entry(state, VOLUMES_SECTION, &name)?));
-    section_names(state, VOLUMES_SECTION).into_iter().filter_map(named).collect()
+    section_entry_names(state, VOLUMES_SECTION).into_iter().filter_map(named).collect()
 }
 
 pub fn database(state: &State, name: &str) -> Option<ResolvedDatabase> {
@@ -156,7 +156,7 @@ pub fn database(state: &State, name: &str) -> Option<ResolvedDatabase> {
 /// All databases, by name.
 pub fn databases(state: &State) -> BTreeMap<String, ResolvedDatabase> {
     let named = |name: String| Some((name.clone(), database(state, &name)?));
-    section_names(state, SECTION).into_iter().filter_map(named).collect()
+    section_entry_names(state, SECTION).into_iter().filter_map(named).collect()
 }
 
 /// The host of a node's address. An IPv6 address keeps its brackets.
@@ -190,7 +190,7 @@ impl ResolvedDatabase {
         // After a cluster restore or in a forced election, the replicated state may be older than
         // the databases. Even a reserve node may then have the newest data, so all listed nodes run
         // an instance.
-        if state.held || state.needs != FailoverElectionRule::Usual {
+        if state.held || state.needs != FailoverElectionQuorum::Usual {
             nodes.extend(self.config.all_configured_nodes());
         }
         nodes

@@ -5,7 +5,7 @@ use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_health::{DatabaseHealth, DatabaseRunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
-use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionRule};
+use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum};
 
 impl DatabaseHealth {
     /// Describes the condition of the instance on each of these nodes for an error message, such as
@@ -47,7 +47,7 @@ impl DatabaseHealth {
             problems.push(self.describe_outage(cluster, state));
         } else if self.run_state() == DatabaseRunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
-            problems.extend(self.archive_problem());
+            problems.extend(self.wal_archiving_problem());
             problems.extend(self.describe_active_node_problems(cluster, state));
             problems.extend(self.describe_pending_restart());
         }
@@ -66,7 +66,9 @@ impl DatabaseHealth {
             None => {}
         }
         let needed = match state.needs {
-            FailoverElectionRule::Usual => [&state.last].into_iter().chain(&state.quorum).collect(),
+            FailoverElectionQuorum::Usual => {
+                [&state.last].into_iter().chain(&state.quorum).collect()
+            }
             _ => Vec::from_iter(self.instances.keys()),
         };
         let has_reported = |node: &u32| {

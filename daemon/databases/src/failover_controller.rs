@@ -12,7 +12,7 @@ use crate::database_config::ResolvedDatabase;
 use crate::database_health::{DatabaseHealth, DatabaseRunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionRule,
+    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
 };
 
 /// The time for which an election waits for the WAL positions of instances that are not required to
@@ -59,10 +59,11 @@ impl DatabaseFailoverController {
         }
         let Some(primary) = state.primary else {
             let has_waited = now_ms - self.epoch_began_ms >= OPTIONAL_REPORT_WAIT_MS;
-            return end_election(state, instances, has_waited);
+            return step_to_end_election(state, instances, has_waited);
         };
         let instance = instances.get(&primary)?;
-        if let Some(step) = begin_election(state, instances, instance, &node_name(primary)) {
+        if let Some(step) = step_to_begin_election(state, instances, instance, &node_name(primary))
+        {
             return Some(step);
         }
         // Drop a synchronous standby only on the report of a running primary. Otherwise the
@@ -139,14 +140,14 @@ impl DatabaseFailoverController {
 /// Returns the step that begins an election if the primary is deposed, failed or offline. For a
 /// failed or offline primary, every standby in `quorum` must be able to report its WAL position, so
 /// that the election can finish.
-fn begin_election(
+fn step_to_begin_election(
     state: &DatabaseFailoverState,
     instances: &ObservedPostgresInstances,
     primary: &ObservedPostgresInstance,
     name: &str,
 ) -> Option<DatabaseFailoverStep> {
     let elect = |prefer, why| {
-        let needs = FailoverElectionRule::Usual;
+        let needs = FailoverElectionQuorum::Usual;
         Some(DatabaseFailoverStep::Elect { prefer, needs, above: 0, why })
     };
     if let Some(status) = primary.status_in_epoch(state.epoch).filter(|status| status.is_deposed) {
@@ -158,7 +159,7 @@ fn begin_election(
     }
     let can_report =
         |node| instances.get(&node).is_some_and(ObservedPostgresInstance::can_join_election);
-    if !state.has_whole_quorum_reported(can_report) {
+    if !state.have_quorum_standbys_reported(can_report) {
         return None;
     }
     let is_streamed =
@@ -176,7 +177,7 @@ fn begin_election(
 }
 
 /// The step that ends the election, if enough instances have reported.
-fn end_election(
+fn step_to_end_election(
     state: &DatabaseFailoverState,
     instances: &ObservedPostgresInstances,
     has_waited: bool,
@@ -190,7 +191,7 @@ fn end_election(
     let is_settled =
         |node| reported.contains_key(node) || status_of(node).is_some_and(|s| !s.has_data);
     let is_complete = match state.needs {
-        FailoverElectionRule::Usual => {
+        FailoverElectionQuorum::Usual => {
             let is_awaited = |node: &u32| {
                 !reported.contains_key(node)
                     && instances.get(node).is_some_and(|i| i.can_join_election())
@@ -199,12 +200,12 @@ fn end_election(
             state.has_enough_election_reports(|node| reported.contains_key(&node))
                 && (has_waited || !is_any_awaited)
         }
-        FailoverElectionRule::All => instances.keys().all(is_settled),
-        FailoverElectionRule::Any => has_waited || instances.keys().all(is_settled),
+        FailoverElectionQuorum::All => instances.keys().all(is_settled),
+        FailoverElectionQuorum::Any => has_waited || instances.keys().all(is_settled),
     };
     // WAL positions are comparable only within one lineage of the data. Consider only the instances
     // of the newest lineage, which has the highest `data_base`.
-    let is_forced = state.needs == FailoverElectionRule::Any;
+    let is_forced = state.needs == FailoverElectionQuorum::Any;
     let history =
         |status: &PostgresInstanceStatus| (status.data_base, is_forced && status.is_trusted);
     let newest = reported.values().map(|status| history(status)).max()?;

@@ -46,7 +46,7 @@ impl DatabaseConfig {
 
     /// Removes these nodes from the reserve and suspended lists. The number of vacancies is capped
     /// at the number of nodes that remain suspended.
-    pub fn remove_spare_nodes(&mut self, nodes: &[u32]) {
+    pub fn remove_reserve_and_suspended(&mut self, nodes: &[u32]) {
         self.reserve.retain(|node| !nodes.contains(node));
         self.suspended.retain(|node| !nodes.contains(node));
         self.vacancies = self.vacancies.min(self.suspended.len());
@@ -76,7 +76,7 @@ mod tests {
         config.activate_reserves(2, is_usable);
         assert_eq!(lists(&config), "[1, 5, 2, 3] [] [4] 0");
         config.suspend_nodes(&[5], is_usable);
-        config.remove_spare_nodes(&[1, 4, 5]);
+        config.remove_reserve_and_suspended(&[1, 4, 5]);
         assert_eq!(lists(&config), "[1, 2, 3] [] [] 0");
     }
 }

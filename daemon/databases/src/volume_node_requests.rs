@@ -42,7 +42,7 @@ pub struct VolumeNodeRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeOperation {
-    /// Changes nothing, and prints a [`DatabaseNodeInspection`].
+    /// Changes nothing, and prints a [`DatabaseNodeResources`].
     Inspect {
         ports: Vec<u16>,
     },
@@ -62,7 +62,7 @@ pub enum VolumeOperation {
     /// Removes the volume's directory if it is empty.
     RemoveVolume,
     CreateInstance(NewDataDirectoryOptions),
-    SetAdminPassword(AdminPasswordChange),
+    SetAdminPassword(DatabaseOwnerPasswordChange),
     /// Stops the instance in this directory of the volume.
     StopInstance {
         directory: String,
@@ -156,23 +156,25 @@ impl std::fmt::Debug for NewDataDirectoryOptions {
 
 /// A new password for the owner's role, on the running primary that has this port.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct AdminPasswordChange {
+pub struct DatabaseOwnerPasswordChange {
     pub version: u32,
     pub port: u16,
     pub password: String,
 }
 
-impl std::fmt::Debug for AdminPasswordChange {
+impl std::fmt::Debug for DatabaseOwnerPasswordChange {
     /// Leaves out the password.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("AdminPasswordChange").field("port", &self.port).finish_non_exhaustive()
+        out.debug_struct("DatabaseOwnerPasswordChange")
+            .field("port", &self.port)
+            .finish_non_exhaustive()
     }
 }
 
 /// The facts that decide whether a node can take a volume or an instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DatabaseNodeInspection {
+pub struct DatabaseNodeResources {
     /// The installed major versions of PostgreSQL.
     pub versions: Vec<u32>,
     /// The path of the volume's directory.

@@ -61,7 +61,7 @@ impl WalSegment {
 
 impl ResolvedDatabase {
     /// The archive to which the primary sends its WAL.
-    pub fn active_archive(&self) -> Option<&WalArchiveConfig> {
+    pub fn active_wal_archive(&self) -> Option<&WalArchiveConfig> {
         let base = self.failover.as_ref()?.base;
         self.config
             .archive
@@ -79,7 +79,7 @@ impl ResolvedDatabase {
 
 impl DatabaseHealth {
     fn archiver_status(&self) -> Option<&WalArchiverStatus> {
-        self.database.active_archive().and(self.primary()?.1.archiver.as_ref())
+        self.database.active_wal_archive().and(self.primary()?.1.archiver.as_ref())
     }
 
     /// The WAL archive that the master must stop using, if any. This applies if its volume was
@@ -87,15 +87,17 @@ impl DatabaseHealth {
     /// would fill the primary's disk, and a failover would lose it.
     pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
         if self.database.lacks_archive_volume {
-            return self.database.active_archive();
+            return self.database.active_wal_archive();
         }
         let archiver = self.archiver_status().filter(|archiver| archiver.error.is_some())?;
         let waiting_bytes = archiver.own_waiting_segments * SEGMENT_BYTES;
-        self.database.active_archive().filter(|_| waiting_bytes > self.database.wal_keep_bytes())
+        self.database
+            .active_wal_archive()
+            .filter(|_| waiting_bytes > self.database.wal_keep_bytes())
     }
 
     /// The reason why a database with backups gets no WAL into its archive.
-    pub fn archive_problem(&self) -> Option<String> {
+    pub fn wal_archiving_problem(&self) -> Option<String> {
         let archive = self.database.config.archive.as_ref()?;
         let volume = &archive.volume;
         let remedy = "no later time can be restored until you run db_backup_start";
@@ -104,7 +106,7 @@ impl DatabaseHealth {
                 "the WAL archive has a gap, because {volume} took no WAL until {time}: {remedy}"
             ));
         }
-        if self.database.active_archive().is_none() {
+        if self.database.active_wal_archive().is_none() {
             return Some(format!("the WAL archive ended when the data was replaced: {remedy}"));
         }
         if let Some(WalArchiverStatus { waiting_segments, error: Some(error), .. }) =

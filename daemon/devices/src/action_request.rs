@@ -4,7 +4,7 @@
 //! must therefore be omitted when it has its default value. Otherwise a job that an older version
 //! started would end as indeterminate.
 
-use crate::device_config::ProbeTarget;
+use crate::device_config::DeviceConnectionTarget;
 use crate::firmware::image::FirmwareFileNameSizeHash;
 use crate::pdu::ResolvedPduOutlet;
 use crate::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
@@ -32,7 +32,7 @@ const SEND_WINDOW_S: u64 = 30;
 /// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreparedDeviceRequest {
-    pub target: ProbeTarget,
+    pub target: DeviceConnectionTarget,
     /// The credentials needed to send the request.
     pub logins: DeviceCredentials,
     pub to: DeviceActionRequest,
@@ -206,7 +206,10 @@ impl DeviceActionRequest {
     }
 
     /// The names of the credentials needed to send this request.
-    pub fn required_credential_names<'a>(&'a self, target: &'a ProbeTarget) -> Vec<&'a String> {
+    pub fn required_credential_names<'a>(
+        &'a self,
+        target: &'a DeviceConnectionTarget,
+    ) -> Vec<&'a String> {
         let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
         match self {
             DeviceActionRequest::Cycle { feeds, .. } | DeviceActionRequest::Feed(feeds)

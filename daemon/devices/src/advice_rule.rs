@@ -46,7 +46,7 @@ impl DeviceAdviceRule {
             return Err(RpcError::invalid("do", "give either a job as `do` or a string as `say`"));
         }
         if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
-            registry.find_action_program("with", program)?;
+            registry.find_device_action_program("with", program)?;
         }
         let filter = DeviceStatusRowFilter::parse(registry, "when", &fields["when"])?;
         Ok(DeviceAdviceRule { name: name.to_owned(), filter, ..rule })

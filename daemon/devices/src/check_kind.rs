@@ -6,7 +6,7 @@ use std::fmt;
 /// A check on a device. `daemon/docs/devices.md` describes the result of each one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum DeviceCheck {
+pub enum DeviceCheckKind {
     State,
     Echo,
     Port(u16),
@@ -30,34 +30,34 @@ pub enum DeviceCheck {
 }
 
 /// The checks without an argument.
-pub const SIMPLE_CHECKS: [(&str, DeviceCheck); 14] = [
-    ("state", DeviceCheck::State),
-    ("echo", DeviceCheck::Echo),
-    ("bmc", DeviceCheck::Bmc),
-    ("power", DeviceCheck::Power),
-    ("health", DeviceCheck::Health),
-    ("ssh", DeviceCheck::Ssh),
-    ("boot", DeviceCheck::Boot),
-    ("uptime", DeviceCheck::Uptime),
-    ("load", DeviceCheck::Load),
-    ("users", DeviceCheck::Users),
-    ("jobs", DeviceCheck::Jobs),
-    ("slurm", DeviceCheck::Slurm),
-    ("reason", DeviceCheck::Reason),
-    ("since", DeviceCheck::Since),
+pub const SIMPLE_CHECKS: [(&str, DeviceCheckKind); 14] = [
+    ("state", DeviceCheckKind::State),
+    ("echo", DeviceCheckKind::Echo),
+    ("bmc", DeviceCheckKind::Bmc),
+    ("power", DeviceCheckKind::Power),
+    ("health", DeviceCheckKind::Health),
+    ("ssh", DeviceCheckKind::Ssh),
+    ("boot", DeviceCheckKind::Boot),
+    ("uptime", DeviceCheckKind::Uptime),
+    ("load", DeviceCheckKind::Load),
+    ("users", DeviceCheckKind::Users),
+    ("jobs", DeviceCheckKind::Jobs),
+    ("slurm", DeviceCheckKind::Slurm),
+    ("reason", DeviceCheckKind::Reason),
+    ("since", DeviceCheckKind::Since),
 ];
 
 /// Alternative check names that existing dashboards use.
-const ALIASES: [(&str, DeviceCheck); 4] = [
-    ("ping", DeviceCheck::Echo),
-    ("ipmi", DeviceCheck::Power),
-    ("ipmi-state", DeviceCheck::Power),
-    ("ipmi-reachable", DeviceCheck::Bmc),
+const ALIASES: [(&str, DeviceCheckKind); 4] = [
+    ("ping", DeviceCheckKind::Echo),
+    ("ipmi", DeviceCheckKind::Power),
+    ("ipmi-state", DeviceCheckKind::Power),
+    ("ipmi-reachable", DeviceCheckKind::Bmc),
 ];
 
-impl DeviceCheck {
+impl DeviceCheckKind {
     /// The check of this name.
-    pub fn from_name(name: &str) -> DeviceCheck {
+    pub fn from_name(name: &str) -> DeviceCheckKind {
         let plain = SIMPLE_CHECKS.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
         let is_path = |path: &str| {
             // The path of a `df:` or `mount:` check becomes part of a shell command on the device,
@@ -68,37 +68,37 @@ impl DeviceCheck {
         };
         let with_argument = || match name.split_once(':') {
             Some(("port", port)) => {
-                port.parse().ok().filter(|port| *port > 0).map(DeviceCheck::Port)
+                port.parse().ok().filter(|port| *port > 0).map(DeviceCheckKind::Port)
             }
-            Some(("df", path)) if is_path(path) => Some(DeviceCheck::Df(path.to_owned())),
-            Some(("mount", path)) if is_path(path) => Some(DeviceCheck::Mount(path.to_owned())),
+            Some(("df", path)) if is_path(path) => Some(DeviceCheckKind::Df(path.to_owned())),
+            Some(("mount", path)) if is_path(path) => Some(DeviceCheckKind::Mount(path.to_owned())),
             _ => Some(format!("/{}", name.strip_prefix("df_")?))
                 .filter(|p| is_path(p))
-                .map(DeviceCheck::Df),
+                .map(DeviceCheckKind::Df),
         };
         let built_in = plain.map(|(_, check)| check).or_else(with_argument);
-        built_in.unwrap_or_else(|| DeviceCheck::Program(name.to_owned()))
+        built_in.unwrap_or_else(|| DeviceCheckKind::Program(name.to_owned()))
     }
 
     /// Whether this check runs in the device's shared SSH session.
     pub const fn uses_ssh(&self) -> bool {
-        use DeviceCheck::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
+        use DeviceCheckKind::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
         matches!(self, Ssh | Boot | Uptime | Load | Users | Jobs | Df(_) | Mount(_))
     }
 
     /// Whether this check reads the output of the shared `sinfo` call.
     pub const fn uses_slurm(&self) -> bool {
-        matches!(self, DeviceCheck::Slurm | DeviceCheck::Reason | DeviceCheck::Since)
+        matches!(self, DeviceCheckKind::Slurm | DeviceCheckKind::Reason | DeviceCheckKind::Since)
     }
 }
 
-impl fmt::Display for DeviceCheck {
+impl fmt::Display for DeviceCheckKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DeviceCheck::Port(port) => write!(out, "port:{port}"),
-            DeviceCheck::Df(path) => write!(out, "df:{path}"),
-            DeviceCheck::Mount(path) => write!(out, "mount:{path}"),
-            DeviceCheck::Program(name) => out.write_str(name),
+            DeviceCheckKind::Port(port) => write!(out, "port:{port}"),
+            DeviceCheckKind::Df(path) => write!(out, "df:{path}"),
+            DeviceCheckKind::Mount(path) => write!(out, "mount:{path}"),
+            DeviceCheckKind::Program(name) => out.write_str(name),
             plain => {
                 let found = SIMPLE_CHECKS.into_iter().find(|(_, check)| check == plain);
                 out.write_str(found.map_or("", |(name, _)| name))
@@ -107,14 +107,14 @@ impl fmt::Display for DeviceCheck {
     }
 }
 
-impl From<String> for DeviceCheck {
-    fn from(name: String) -> DeviceCheck {
-        DeviceCheck::from_name(&name)
+impl From<String> for DeviceCheckKind {
+    fn from(name: String) -> DeviceCheckKind {
+        DeviceCheckKind::from_name(&name)
     }
 }
 
-impl From<DeviceCheck> for String {
-    fn from(check: DeviceCheck) -> String {
+impl From<DeviceCheckKind> for String {
+    fn from(check: DeviceCheckKind) -> String {
         check.to_string()
     }
 }

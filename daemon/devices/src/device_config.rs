@@ -219,7 +219,7 @@ pub struct SshSettings {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ProbeTarget {
+pub struct DeviceConnectionTarget {
     /// The device's own name.
     pub name: String,
     /// The device's address. Its port, if any, is the SSH port.
@@ -242,7 +242,7 @@ pub struct Device {
     /// The merged fields.
     pub entry: DeviceConfigEntry,
     /// The connection details derived from the fields.
-    pub target: ProbeTarget,
+    pub target: DeviceConnectionTarget,
 }
 
 /// Deserializes a map of optional fields.
@@ -340,7 +340,7 @@ impl DeviceConfigEntry {
     /// An address is missing or malformed.
     pub fn into_device(self, name: &str) -> Result<Device, RpcError> {
         let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
-        let mut target = ProbeTarget {
+        let mut target = DeviceConnectionTarget {
             name: name.to_owned(),
             ssh: self.ssh.clone().map(
                 |DeviceSshConfig { user, credential, reboot, boot_id, .. }| SshSettings {
@@ -354,7 +354,7 @@ impl DeviceConfigEntry {
             is: self.is.clone(),
             labels: self.labels.clone(),
             ports: self.checks.iter().filter_map(port).collect(),
-            ..ProbeTarget::default()
+            ..DeviceConnectionTarget::default()
         };
         let address = target.resolve_address("address", self.address.as_deref().unwrap_or(name))?;
         target.address = address.with_default_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
@@ -378,7 +378,7 @@ impl DeviceConfigEntry {
     }
 }
 
-impl ProbeTarget {
+impl DeviceConnectionTarget {
     /// The names of the credentials that the device needs.
     pub fn credential_names(&self) -> impl Iterator<Item = &String> {
         let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);

@@ -107,7 +107,7 @@ impl<'a> DeviceSelectorResolver<'a> {
             return Ok(self.sinfo.as_ref().ok_or_else(only)?.iter().map(|n| (*n).into()).collect());
         }
         if let Some(group) = item.strip_prefix("group:") {
-            return self.filter_by_value("group", group, |entry| {
+            return self.devices_matching_pattern("group", group, |entry| {
                 json_array_strings(&entry["groups"]).collect()
             });
         }
@@ -115,7 +115,9 @@ impl<'a> DeviceSelectorResolver<'a> {
             let fact =
                 |entry: &'a Value| entry["is"][key].as_str().or(entry["labels"][key].as_str());
             let kind = format!("device with the {key:.63}");
-            return self.filter_by_value(&kind, pattern, |entry| fact(entry).into_iter().collect());
+            return self.devices_matching_pattern(&kind, pattern, |entry| {
+                fact(entry).into_iter().collect()
+            });
         }
         let names = hostlist::expand(item).map_err(|why| RpcError::invalid(self.field, why))?;
         let counts = |name: &String| !self.skips_unknown || self.canonical_name(name).is_some();
@@ -135,7 +137,7 @@ impl<'a> DeviceSelectorResolver<'a> {
     }
 
     /// The devices that have a value that matches the pattern.
-    fn filter_by_value(
+    fn devices_matching_pattern(
         &self,
         kind: &str,
         pattern: &str,

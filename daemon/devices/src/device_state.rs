@@ -22,7 +22,10 @@ pub enum DeviceState {
 
 /// Derives the state of a device that is not up. `signs` are the results of the ping, port and SSH
 /// checks. Returns `None` if the probe request timed out before the state could be determined.
-pub fn derive_state(signs: &[DeviceCheckResult], power: &DeviceCheckResult) -> Option<DeviceState> {
+pub fn derive_not_up_device_state(
+    signs: &[DeviceCheckResult],
+    power: &DeviceCheckResult,
+) -> Option<DeviceState> {
     let fault = |cell: &DeviceCheckResult| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: DeviceCheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
@@ -67,7 +70,7 @@ mod tests {
             ("silent", "silent", "late", None),
         ] {
             assert_eq!(
-                derive_state(&[cell(echo), cell(ssh)], &cell(power)),
+                derive_not_up_device_state(&[cell(echo), cell(ssh)], &cell(power)),
                 state,
                 "{echo} {ssh} {power}"
             );

@@ -1,7 +1,7 @@
 //! A machine's status from one poll. Jobs store the status in the log, so the fields must stay
 //! backward compatible.
 
-use crate::check_kind::DeviceCheck;
+use crate::check_kind::DeviceCheckKind;
 use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use crate::device_state::DeviceState;
 use crate::probe_protocol::DeviceCheckReport;
@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The device checks from which a machine's status is derived.
-pub const CHECKS: [DeviceCheck; 4] =
-    [DeviceCheck::State, DeviceCheck::Power, DeviceCheck::Ssh, DeviceCheck::Boot];
+pub const CHECKS: [DeviceCheckKind; 4] =
+    [DeviceCheckKind::State, DeviceCheckKind::Power, DeviceCheckKind::Ssh, DeviceCheckKind::Boot];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MachineStatus {
+pub struct MachinePowerAndBootStatus {
     /// The device's state; `None` if no node could poll it.
     pub state: Option<DeviceState>,
     /// The power state that the BMC reports.
@@ -24,23 +24,23 @@ pub struct MachineStatus {
     pub boot: Option<String>,
 }
 
-impl MachineStatus {
+impl MachinePowerAndBootStatus {
     /// Builds the status from a report's results for [`CHECKS`].
-    pub fn from_report(report: &DeviceCheckReport) -> MachineStatus {
+    pub fn from_report(report: &DeviceCheckReport) -> MachinePowerAndBootStatus {
         let text =
-            |check: DeviceCheck, part: &str| match report.cells.get(&check) {
+            |check: DeviceCheckKind, part: &str| match report.cells.get(&check) {
                 Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
                 Some(Err(failure)) => Err(failure.clone()),
                 _ => Err(DeviceCheckFailureKind::Skipped
                     .into_failure(format!("the device has no {part}"))),
             };
         // A poll that timed out reports the last known state, which is stale.
-        let is_fresh = !matches!(report.cells.get(&DeviceCheck::State), Some(Err(_)));
-        MachineStatus {
+        let is_fresh = !matches!(report.cells.get(&DeviceCheckKind::State), Some(Err(_)));
+        MachinePowerAndBootStatus {
             state: report.state.filter(|_| is_fresh),
-            power: text(DeviceCheck::Power, "BMC"),
-            login: text(DeviceCheck::Ssh, "ssh").map(drop),
-            boot: text(DeviceCheck::Boot, "ssh").ok(),
+            power: text(DeviceCheckKind::Power, "BMC"),
+            login: text(DeviceCheckKind::Ssh, "ssh").map(drop),
+            boot: text(DeviceCheckKind::Boot, "ssh").ok(),
         }
     }
 
@@ -60,7 +60,7 @@ impl MachineStatus {
     }
 
     /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
-    pub fn has_ssh_key_problem(&self) -> bool {
+    pub fn is_ssh_login_or_key_rejected(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
             DeviceCheckFailureKind::Refused => !failure.why.contains("closed"),
             fault => fault == DeviceCheckFailureKind::Changed,

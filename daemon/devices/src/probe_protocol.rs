@@ -3,9 +3,9 @@
 //! These types are sent as JSON between nodes of different versions, and to a probe binary that may
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
-use crate::check_kind::DeviceCheck;
+use crate::check_kind::DeviceCheckKind;
 use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
-use crate::device_config::{DeviceTrustPins, HardwareIdentity, ProbeTarget};
+use crate::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
 use crate::device_state::DeviceState;
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use crate::site_program::SiteProgram;
@@ -56,7 +56,7 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 pub struct DevicePollRequest {
     pub question: DeviceProbeKind,
     /// The devices, each with its checks.
-    pub targets: Vec<(ProbeTarget, Vec<DeviceCheck>)>,
+    pub targets: Vec<(DeviceConnectionTarget, Vec<DeviceCheckKind>)>,
     /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
     /// The administrator's own programs that the checks run.
@@ -129,7 +129,7 @@ pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCh
 #[serde(default)]
 pub struct DeviceCheckReport {
     /// The result of each check.
-    pub cells: BTreeMap<DeviceCheck, DeviceCheckResult>,
+    pub cells: BTreeMap<DeviceCheckKind, DeviceCheckResult>,
     /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
@@ -154,12 +154,12 @@ pub struct DeviceCheckReport {
 impl DeviceCheckReport {
     /// The report for a device that no node could poll. Every check has the same failure.
     pub fn with_all_checks_failed(
-        checks: &[DeviceCheck],
+        checks: &[DeviceCheckKind],
         failure: &DeviceCheckFailure,
     ) -> DeviceCheckReport {
         DeviceCheckReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
-            state: checks.contains(&DeviceCheck::State).then_some(DeviceState::Unknown),
+            state: checks.contains(&DeviceCheckKind::State).then_some(DeviceState::Unknown),
             ..DeviceCheckReport::default()
         }
     }
@@ -170,7 +170,7 @@ impl DeviceCheckReport {
     }
 
     /// The value of a check; null if there is none.
-    pub fn value_of_check(&self, check: &DeviceCheck) -> &Value {
+    pub fn value_of_check(&self, check: &DeviceCheckKind) -> &Value {
         self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
     }
 }

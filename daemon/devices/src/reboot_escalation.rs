@@ -3,7 +3,7 @@
 use crate::action_request::{DeviceActionRequest, PowerRequest};
 use crate::device_config::Device;
 use crate::escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
-use crate::machine_status::MachineStatus;
+use crate::machine_status::MachinePowerAndBootStatus;
 use crate::pdu::ResolvedPduOutlet;
 use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ impl RebootEscalationStep {
         &self,
         registry: &DeviceRegistry,
         device: &Device,
-        status: &MachineStatus,
+        status: &MachinePowerAndBootStatus,
     ) -> Result<DeviceActionRequest, String> {
         let cycle =
             |feeds| DeviceActionRequest::Cycle { down_s: device.entry.shutdown_timeout_s(), feeds };
-        let program = |name: &str| match registry.find_action_program("ladder", name) {
+        let program = |name: &str| match registry.find_device_action_program("ladder", name) {
             Ok(program) => Ok(DeviceActionRequest::Program { program, words: BTreeMap::new() }),
             Err(_) => Err(format!("there is no program {name} that runs as an action")),
         };
@@ -43,7 +43,9 @@ impl RebootEscalationStep {
                     power => Err(format!("the power is {power}")),
                 }
             }
-            RebootEscalationStep::Outlet => unshared_outlets(registry, device).map(cycle),
+            RebootEscalationStep::Outlet => {
+                resolve_outlets_unless_shared(registry, device).map(cycle)
+            }
             RebootEscalationStep::Program(name) => program(name),
             RebootEscalationStep::Tell => program(NOTIFY_PROGRAM),
         }
@@ -63,7 +65,7 @@ impl RebootEscalationStep {
     }
 }
 
-fn unshared_outlets(
+fn resolve_outlets_unless_shared(
     registry: &DeviceRegistry,
     device: &Device,
 ) -> Result<Vec<ResolvedPduOutlet>, String> {

@@ -3,7 +3,7 @@
 //! A job reads a [`DeviceRegistry`], edits its copy, validates the result with
 //! [`DeviceRegistry::validate`], and writes the difference.
 
-use crate::check_kind::{self, DeviceCheck};
+use crate::check_kind::{self, DeviceCheckKind};
 use crate::device_config::{Device, DeviceConfigEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::DirectoryOrS3Volume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
@@ -152,7 +152,11 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// Returns an error for `field` if there is no such program.
-    pub fn find_action_program(&self, field: &str, name: &str) -> Result<SiteProgram, RpcError> {
+    pub fn find_device_action_program(
+        &self,
+        field: &str,
+        name: &str,
+    ) -> Result<SiteProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
         self.find_program(name).filter(|program| program.acts).ok_or_else(none)
     }
@@ -161,9 +165,9 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
-    pub fn resolve_check(&self, field: &str, name: &str) -> Result<DeviceCheck, RpcError> {
-        let check = DeviceCheck::from_name(name);
-        if matches!(check, DeviceCheck::Program(_))
+    pub fn resolve_check(&self, field: &str, name: &str) -> Result<DeviceCheckKind, RpcError> {
+        let check = DeviceCheckKind::from_name(name);
+        if matches!(check, DeviceCheckKind::Program(_))
             && !self.program_names(false).any(|own| own == name)
         {
             let built_in = check_kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
@@ -175,7 +179,7 @@ impl DeviceRegistry {
     }
 
     /// The credentials of these names.
-    pub fn select_credentials<'a>(
+    pub fn credentials_by_names<'a>(
         &self,
         names: impl IntoIterator<Item = &'a String>,
     ) -> DeviceCredentials {

@@ -1,7 +1,7 @@
 //! Validates the rules that span several entries of the device registry.
 
 use crate::advice_rule::DeviceAdviceRule;
-use crate::check_kind::DeviceCheck;
+use crate::check_kind::DeviceCheckKind;
 use crate::device_config::{
     BmcProtocol, Device, DeviceConfigEntry, OWN_FIELDS, check_name, deserialize_fields,
 };
@@ -84,7 +84,7 @@ impl DeviceRegistry {
     }
 
     fn validate_site_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
-        let is_built_in = !matches!(DeviceCheck::from_name(name), DeviceCheck::Program(_));
+        let is_built_in = !matches!(DeviceCheckKind::from_name(name), DeviceCheckKind::Program(_));
         if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
         }
@@ -149,7 +149,7 @@ impl DeviceRegistry {
                     return Err(form());
                 }
                 RebootEscalationStep::Program(name) => {
-                    drop(self.find_action_program("ladder", name)?)
+                    drop(self.find_device_action_program("ladder", name)?)
                 }
                 _ => {}
             }

@@ -1,7 +1,7 @@
 //! Detects a restart from polls alone: the machine was down, and then up again.
 
 use crate::device_config::Device;
-use crate::machine_status::MachineStatus;
+use crate::machine_status::MachinePowerAndBootStatus;
 use serde::{Deserialize, Serialize};
 
 /// The number of consecutive unanswered polls after which the machine counts as down.
@@ -29,7 +29,7 @@ pub enum DeviceRestartOutcome {
 #[derive(Debug)]
 pub struct DeviceRestartTracker<'a> {
     device: &'a Device,
-    before: &'a MachineStatus,
+    before: &'a MachinePowerAndBootStatus,
     /// Whether the request cut the power. If so, the machine cannot come up while the power is off.
     pub has_cut_power: bool,
     /// Whether the power may still be off. If so, a machine that does not respond must be powered
@@ -43,7 +43,10 @@ pub struct DeviceRestartTracker<'a> {
 
 impl<'a> DeviceRestartTracker<'a> {
     /// Starts watching a device whose status before the request was `before`.
-    pub fn new(device: &'a Device, before: &'a MachineStatus) -> DeviceRestartTracker<'a> {
+    pub fn new(
+        device: &'a Device,
+        before: &'a MachinePowerAndBootStatus,
+    ) -> DeviceRestartTracker<'a> {
         DeviceRestartTracker {
             device,
             before,
@@ -58,7 +61,7 @@ impl<'a> DeviceRestartTracker<'a> {
     /// needed.
     pub fn process_poll(
         &mut self,
-        status: &MachineStatus,
+        status: &MachinePowerAndBootStatus,
         after_s: u64,
     ) -> Option<DeviceRestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
@@ -91,7 +94,7 @@ impl<'a> DeviceRestartTracker<'a> {
     }
 
     /// Whether the machine is alive, by the strongest signal that the device supports.
-    fn is_machine_alive(&self, status: &MachineStatus) -> bool {
+    fn is_machine_alive(&self, status: &MachinePowerAndBootStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
             (true, _) => status.is_up(),
             (false, true) => status.is_responsive(),
@@ -99,7 +102,11 @@ impl<'a> DeviceRestartTracker<'a> {
         }
     }
 
-    fn track_unresponsive_polls(&mut self, status: &MachineStatus, after_s: u64) -> bool {
+    fn track_unresponsive_polls(
+        &mut self,
+        status: &MachinePowerAndBootStatus,
+        after_s: u64,
+    ) -> bool {
         if !self.before.is_responsive() || status.is_responsive() || status.state.is_none() {
             self.silence = None;
             return false;
@@ -118,12 +125,12 @@ mod tests {
     use serde_json::json;
 
     /// Parses a status from `state power boot`, with `-` for an unknown value.
-    fn parse_status(words: &str) -> MachineStatus {
+    fn parse_status(words: &str) -> MachinePowerAndBootStatus {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
         let power = next().ok_or(DeviceCheckFailureKind::Silent.into_failure(""));
-        MachineStatus { state, power, login: Ok(()), boot: next() }
+        MachinePowerAndBootStatus { state, power, login: Ok(()), boot: next() }
     }
 
     /// The outcome for polls that are 5 s apart. The first poll precedes the request.
@@ -131,7 +138,7 @@ mod tests {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
         let device =
             deserialize_fields::<DeviceConfigEntry>(&fields).unwrap().into_device("n1").unwrap();
-        let polls: Vec<MachineStatus> = polls.split(", ").map(parse_status).collect();
+        let polls: Vec<MachinePowerAndBootStatus> = polls.split(", ").map(parse_status).collect();
         let mut watch = DeviceRestartTracker::new(&device, &polls[0]);
         polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.process_poll(seen, 5 * nth))
     }

@@ -64,7 +64,7 @@ pub fn parse_drain_job_id(reason: &str) -> Option<&str> {
 }
 
 /// Whether the reason stems from a restart, so that `resume` may clear it.
-pub fn is_restart_reason(reason: &str) -> bool {
+pub fn is_restart_drain_reason(reason: &str) -> bool {
     parse_drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
 }
 
@@ -86,7 +86,7 @@ mod tests {
             ("tiebeam job 1.5 : Low RealMemory", false),
             ("tiebeam job failed", false),
         ] {
-            assert_eq!(is_restart_reason(reason), is_lifted, "{reason}");
+            assert_eq!(is_restart_drain_reason(reason), is_lifted, "{reason}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Builds the status table of devices: its columns, and flat rows with the worst first.
 
 use crate::check_condition::DeviceCheckCondition;
-use crate::check_kind::DeviceCheck;
+use crate::check_kind::DeviceCheckKind;
 use crate::check_result::DeviceCheckFailureKind;
 use crate::device_config::Device;
 use crate::device_state::DeviceState;
@@ -19,7 +19,7 @@ pub struct DeviceStatusQuery {
     selectors: Vec<DeviceCheckSelector>,
     filter: DeviceStatusRowFilter,
     /// Checks that are run for the rows but not shown as columns.
-    pub hidden_checks: Vec<DeviceCheck>,
+    pub hidden_checks: Vec<DeviceCheckKind>,
 }
 
 /// Conditions on a row, all of which must hold.
@@ -28,7 +28,7 @@ pub struct DeviceStatusRowFilter {
     /// The conditions, each with the row key that it tests.
     conditions: Vec<(String, DeviceCheckCondition)>,
     /// The device checks that produce the row keys that the conditions test.
-    pub checks: Vec<DeviceCheck>,
+    pub checks: Vec<DeviceCheckKind>,
 }
 
 impl DeviceStatusRowFilter {
@@ -88,20 +88,21 @@ enum DeviceCheckSelector {
     All,
     /// The disk space checks (`df:PATH`) that are configured for the device.
     Disks,
-    One(DeviceCheck),
+    One(DeviceCheckKind),
 }
 
 /// The default checks that apply to a device, and those that its entry configures.
-fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = DeviceCheck> {
+fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = DeviceCheckKind> {
     let usual = [
-        (DeviceCheck::State, true),
-        (DeviceCheck::Echo, target.ssh.is_none()),
-        (DeviceCheck::Power, target.bmc.is_some()),
-        (DeviceCheck::Ssh, target.ssh.is_some()),
-        (DeviceCheck::Slurm, entry.scheduler.is_some()),
-        (DeviceCheck::Reason, entry.scheduler.is_some()),
+        (DeviceCheckKind::State, true),
+        (DeviceCheckKind::Echo, target.ssh.is_none()),
+        (DeviceCheckKind::Power, target.bmc.is_some()),
+        (DeviceCheckKind::Ssh, target.ssh.is_some()),
+        (DeviceCheckKind::Slurm, entry.scheduler.is_some()),
+        (DeviceCheckKind::Reason, entry.scheduler.is_some()),
     ];
-    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| DeviceCheck::from_name(name));
+    let own =
+        entry.checks.iter().chain(entry.want.keys()).map(|name| DeviceCheckKind::from_name(name));
     usual.into_iter().filter_map(|(check, applies)| applies.then_some(check)).chain(own)
 }
 
@@ -140,27 +141,27 @@ impl DeviceStatusQuery {
     }
 
     /// The checks to run on these devices: the displayed columns and the hidden checks.
-    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<DeviceCheck> {
+    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<DeviceCheckKind> {
         let mut checks = self.displayed_checks(devices);
         let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
-        checks.extend(more.cloned().collect::<BTreeSet<DeviceCheck>>());
+        checks.extend(more.cloned().collect::<BTreeSet<DeviceCheckKind>>());
         checks
     }
 
-    fn displayed_checks(&self, devices: &[Device]) -> Vec<DeviceCheck> {
-        let own: BTreeSet<DeviceCheck> = devices.iter().flat_map(applicable_checks).collect();
+    fn displayed_checks(&self, devices: &[Device]) -> Vec<DeviceCheckKind> {
+        let own: BTreeSet<DeviceCheckKind> = devices.iter().flat_map(applicable_checks).collect();
         let mut checks = Vec::new();
         for word in &self.selectors {
             match word {
                 DeviceCheckSelector::All => checks.extend(&own),
                 DeviceCheckSelector::Disks => {
-                    checks.extend(own.iter().filter(|c| matches!(c, DeviceCheck::Df(_))))
+                    checks.extend(own.iter().filter(|c| matches!(c, DeviceCheckKind::Df(_))))
                 }
                 DeviceCheckSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.uses_ssh()) {
-            checks.insert(0, &DeviceCheck::State);
+            checks.insert(0, &DeviceCheckKind::State);
         }
         let mut seen = BTreeSet::new();
         checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
@@ -194,7 +195,7 @@ impl DeviceStatusQuery {
             *counts.entry(state).or_default() += 1;
         }
         let mut columns = vec!["device".to_owned()];
-        columns.extend(self.displayed_checks(devices).iter().map(DeviceCheck::to_string));
+        columns.extend(self.displayed_checks(devices).iter().map(DeviceCheckKind::to_string));
         let is_used = |key: &String| rows.iter().any(|row| !row[key].is_null());
         columns.extend(["last_act", "advice"].map(String::from).into_iter().filter(is_used));
         json!({"columns": columns, "rows": rows, "counts": counts, "fine": fine})
@@ -209,7 +210,7 @@ fn has_problem(row: &Value) -> bool {
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckReport) -> Value {
+fn build_row(device: &Device, checks: &[DeviceCheckKind], mut finding: DeviceCheckReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let mut why = Vec::new();
     let mut bad = 0;
@@ -220,7 +221,7 @@ fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckRe
                     .entry
                     .want
                     .iter()
-                    .find(|(name, _)| DeviceCheck::from_name(name) == *check);
+                    .find(|(name, _)| DeviceCheckKind::from_name(name) == *check);
                 if let Some((_, want)) =
                     want.filter(|(_, w)| !value.is_null() && !w.matches(&value))
                 {
@@ -239,14 +240,14 @@ fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckRe
                 failure.fault.as_str().into()
             }
         };
-        if *check == DeviceCheck::State {
+        if *check == DeviceCheckKind::State {
             value = json!(finding.state);
         }
         row.insert(check.to_string(), value);
     }
-    if checks.contains(&DeviceCheck::State) && finding.state == Some(DeviceState::Partly) {
+    if checks.contains(&DeviceCheckKind::State) && finding.state == Some(DeviceState::Partly) {
         let can_be_up = applicable_checks(device)
-            .any(|check| matches!(check, DeviceCheck::Ssh | DeviceCheck::Port(_)));
+            .any(|check| matches!(check, DeviceCheckKind::Ssh | DeviceCheckKind::Port(_)));
         if !can_be_up {
             why.push("state: no ssh and no port check is configured".to_owned());
         }

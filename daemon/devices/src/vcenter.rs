@@ -1,8 +1,8 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::device_config::{
-    BmcConnectionSettings, Device, DeviceConfigEntry, DeviceTrustPins, HardwareIdentity,
-    ProbeTarget,
+    BmcConnectionSettings, Device, DeviceConfigEntry, DeviceConnectionTarget, DeviceTrustPins,
+    HardwareIdentity,
 };
 use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
@@ -62,7 +62,12 @@ impl DeviceRegistry {
         let bmc =
             Some(BmcConnectionSettings { address, credential, ..BmcConnectionSettings::default() });
         let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };
-        let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
+        let target = DeviceConnectionTarget {
+            name: name.to_owned(),
+            bmc,
+            pins,
+            ..DeviceConnectionTarget::default()
+        };
         Ok(Device { entry: DeviceConfigEntry::default(), target })
     }
 

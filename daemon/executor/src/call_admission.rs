@@ -13,10 +13,11 @@ use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
 use tiebeam_core::job_change_control::JobChangeControlOptions;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, JobParamRedaction, Params};
 use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
 use tiebeam_core::raft_proposal::{
-    IdempotencyKeyAndDigest, JobPlan, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
+    IdempotencyKeyAndDigest, JobReadsWritesAndOutput, JobSubmission, RequiredJobRights,
+    SingleEntryJobProposal,
 };
 use tiebeam_core::{State, feature_level, general_settings};
 use tiebeam_proto::limits::REPLANS_MAX;
@@ -264,7 +265,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     pub fn build_single_entry_job(
         &self,
         submission: JobSubmission,
-        mut plan: JobPlan,
+        mut plan: JobReadsWritesAndOutput,
         (scheduled, finished): (Time, Time),
     ) -> SingleEntryJobProposal {
         if self.faults.should_skip_step(SkippableExecutorStep::SendReads) {
@@ -283,12 +284,12 @@ impl<F: FaultInjector> AdmittedCall<F> {
     /// Reserves the job's locks if the job can run in a single log entry, and returns whether it
     /// can. The job's declaration must allow that mode, and its locks must not conflict with held,
     /// awaited or in-flight locks. The locks stay reserved until they are released.
-    pub fn try_reserve_single_entry(
+    pub fn try_reserve_single_entry_locks(
         &self,
         state: &State,
         inflight_locks: &mut InFlightJobLocks,
     ) -> bool {
-        self.declaration.execution == ExecutionMode::Once
+        self.declaration.execution == JobExecutionMode::Once
             && self.kwargs.not_before.is_none()
             && inflight_locks.reserve(state, &self.locks)
     }
@@ -365,11 +366,11 @@ pub struct JobReplanCounter(u32);
 impl JobReplanCounter {
     /// Returns a result with the outcome `conflict` if the job has used up its retries; `None` if
     /// the job function may run.
-    pub fn replans_exhausted_result(&self, revision: u64) -> Option<JobPlan> {
+    pub fn replans_exhausted_result(&self, revision: u64) -> Option<JobReadsWritesAndOutput> {
         (self.0 >= REPLANS_MAX).then(|| {
             let why =
                 format!("what the job looked at changed {REPLANS_MAX} times while it was planned");
-            JobPlan::unsuccessful(revision, Outcome::Conflict, why)
+            JobReadsWritesAndOutput::unsuccessful(revision, Outcome::Conflict, why)
         })
     }
 

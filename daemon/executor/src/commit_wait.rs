@@ -1,7 +1,7 @@
 //! Decides when a change counts as committed, and how long to wait for nodes.
 //! [`State::change_propagation_status`] determines which nodes count.
 
-use crate::Leadership;
+use crate::LocalLeadershipStatus;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
 use tiebeam_core::{State, general_settings};
 
@@ -17,7 +17,7 @@ impl<T: Fn(u64) -> MemberApplyProgress> MemberProgressSource for T {
 }
 
 /// The timeout for nodes to apply a change, in microseconds.
-pub fn commit_timeout_us(state: &State) -> u64 {
+pub fn member_apply_timeout_us(state: &State) -> u64 {
     general_settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
 
@@ -45,28 +45,28 @@ pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberProgre
 /// The log index of the config change of a job that has ended, but is not yet marked as
 /// `committed`. That mark is set after the wait for the other nodes to apply the change. `None` if
 /// the job has not ended, changed nothing, or is already marked.
-pub fn uncommitted_change_index(state: &State, id: &str) -> Option<u64> {
+pub fn change_index_awaiting_members(state: &State, id: &str) -> Option<u64> {
     state.live_job(id).filter(|job| job.has_ended())?.change_index
 }
 
 /// Tracks a call's wait until the other nodes have applied its change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WaitForMembersToApply {
+pub struct MemberApplyWaitTracker {
     index: u64,
     term: u64,
     until_us: u64,
 }
 
-impl WaitForMembersToApply {
+impl MemberApplyWaitTracker {
     /// Starts waiting for the change at `index`, which this node has already applied.
     pub fn begin(
         state: &State,
-        leadership: Leadership,
+        leadership: LocalLeadershipStatus,
         index: u64,
         now_us: u64,
-    ) -> WaitForMembersToApply {
-        let until_us = now_us.saturating_add(commit_timeout_us(state));
-        WaitForMembersToApply { index, term: leadership.term, until_us }
+    ) -> MemberApplyWaitTracker {
+        let until_us = now_us.saturating_add(member_apply_timeout_us(state));
+        MemberApplyWaitTracker { index, term: leadership.term, until_us }
     }
 
     /// The log index that the other nodes must apply.
@@ -92,7 +92,7 @@ impl WaitForMembersToApply {
         &self,
         state: &State,
         own: u32,
-        leadership: Leadership,
+        leadership: LocalLeadershipStatus,
         members: &impl MemberProgressSource,
     ) -> Option<ConfigPropagationStatus> {
         let is_master = leadership.is_leader_in(self.term) && has_quorum(state, own, members);
@@ -122,14 +122,14 @@ mod tests {
     #[test]
     fn online_members_are_awaited_until_the_timeout() {
         let state = cluster();
-        let leadership = Leadership { is_leader: true, term: 4 };
+        let leadership = LocalLeadershipStatus { is_leader: true, term: 4 };
         let progress = |raft_id| match raft_id {
             12 => MemberApplyProgress { applied: 7, online: true },
             _ => MemberApplyProgress::default(),
         };
         let reached = lowest_applied_index(&state, 11, &progress);
         assert_eq!(reached, 7);
-        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 1_000);
+        let wait = MemberApplyWaitTracker::begin(&state, leadership, 8, 1_000);
         assert!(!wait.is_over(reached, 1_000));
         assert!(!wait.is_over(reached, wait.deadline_us() - 1));
         assert!(wait.is_over(reached, wait.deadline_us()));
@@ -139,23 +139,31 @@ mod tests {
     #[test]
     fn status_needs_leadership_in_the_same_term() {
         let state = cluster();
-        let leadership = Leadership { is_leader: true, term: 4 };
+        let leadership = LocalLeadershipStatus { is_leader: true, term: 4 };
         let progress = |_| MemberApplyProgress { applied: 9, online: true };
-        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 0);
+        let wait = MemberApplyWaitTracker::begin(&state, leadership, 8, 0);
         assert_eq!(wait.status(&state, 11, leadership, &progress).unwrap().applied, [11, 12, 13]);
-        assert!(wait.status(&state, 11, Leadership { term: 5, ..leadership }, &progress).is_none());
         assert!(
-            wait.status(&state, 11, Leadership { is_leader: false, ..leadership }, &progress)
+            wait.status(&state, 11, LocalLeadershipStatus { term: 5, ..leadership }, &progress)
                 .is_none()
+        );
+        assert!(
+            wait.status(
+                &state,
+                11,
+                LocalLeadershipStatus { is_leader: false, ..leadership },
+                &progress
+            )
+            .is_none()
         );
     }
 
     #[test]
     fn master_without_quorum_reports_nothing_committed() {
         let state = cluster();
-        let leadership = Leadership { is_leader: true, term: 4 };
+        let leadership = LocalLeadershipStatus { is_leader: true, term: 4 };
         let alone = |_| MemberApplyProgress::default();
-        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 0);
+        let wait = MemberApplyWaitTracker::begin(&state, leadership, 8, 0);
         assert!(!wait.is_over(lowest_applied_index(&state, 11, &alone), 0), "it goes on waiting");
         assert!(wait.status(&state, 11, leadership, &alone).is_none());
         let one = |raft_id| match raft_id {

@@ -43,6 +43,7 @@ pub fn has_pending_device_requests(state: &State, job: u64) -> bool {
         |one: &JobNodeCommand| one.terms.restores && state.clock_us < one.deadline_us;
     job.unresolved_device_requests().next().is_some()
         || job.unfinished_commands().any(is_restoring)
-        || running
-            .any(|part| part.own_device_action().is_some() && part.key_within_parent(job).is_some())
+        || running.any(|part| {
+            part.direct_device_action().is_some() && part.child_key_under_parent(job).is_some()
+        })
 }

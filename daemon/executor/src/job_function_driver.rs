@@ -5,12 +5,12 @@
 //! failure caused by a failover is not the job's outcome, because the next master runs the function
 //! again.
 
-use crate::Leadership;
+use crate::LocalLeadershipStatus;
 use crate::command_agent::REPORT_RETRY_US;
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::raft_proposal::{FinishJobProposal, JobPlan};
+use tiebeam_core::raft_proposal::{FinishJobProposal, JobReadsWritesAndOutput};
 use tiebeam_core::{Job, State};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::CommandRecord;
@@ -112,7 +112,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     pub fn begin(
         state: &Arc<State>,
         job: &Arc<Job>,
-        (leadership, moment): (Leadership, MonotonicAndClusterTime),
+        (leadership, moment): (LocalLeadershipStatus, MonotonicAndClusterTime),
         executed: Time,
         (grace_us, faults): (u64, F),
     ) -> JobFunctionDriver<F> {
@@ -132,7 +132,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             view: state_visible_to_job(state, job),
             attempts: 0,
             stop: None,
-            had_requests: job.needs.scope.is_some() || job.excludes_queue_from_deadline(),
+            had_requests: job.needs.scope.is_some() || job.deadline_starts_after_queue(),
         }
     }
 
@@ -148,10 +148,10 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
 
     /// Returns a result with the outcome `conflict` if the job has used up its retries after
     /// conflicting changes; `None` if the job function may run.
-    pub fn replans_exhausted_result(&self) -> Option<JobPlan> {
+    pub fn replans_exhausted_result(&self) -> Option<JobReadsWritesAndOutput> {
         (self.attempts >= REPLANS_MAX).then(|| {
             let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
-            JobPlan::unsuccessful(self.view.revision, Outcome::Conflict, why)
+            JobReadsWritesAndOutput::unsuccessful(self.view.revision, Outcome::Conflict, why)
         })
     }
 
@@ -194,16 +194,21 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     }
 
     /// The final result of a job whose job function did not return within the grace period.
-    pub fn abandoned_job_result(&self, state: &State) -> JobPlan {
+    pub fn abandoned_job_result(&self, state: &State) -> JobReadsWritesAndOutput {
         let why =
             self.stop.as_ref().map_or_else(JobStopReason::deadline_passed, |(why, _)| why.clone());
-        let plan = JobPlan::unsuccessful(self.view.revision, why.outcome, why.text);
+        let plan = JobReadsWritesAndOutput::unsuccessful(self.view.revision, why.outcome, why.text);
         self.final_job_result(state, self.next_deadline_us(), plan)
     }
 
     /// The job's final result, given the result that the job function returned at the monotonic
     /// time `now_us`.
-    pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: JobPlan) -> JobPlan {
+    pub fn final_job_result(
+        &self,
+        state: &State,
+        now_us: u64,
+        mut plan: JobReadsWritesAndOutput,
+    ) -> JobReadsWritesAndOutput {
         if self.faults.should_skip_step(SkippableExecutorStep::SendReads) {
             plan.reads.clear();
         }
@@ -220,7 +225,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
                 // The job is being stopped, so its change must not be applied.
                 Some((why, _)) if changes => stopped_job_result(
                     live,
-                    JobPlan::unsuccessful(plan.base_revision, why.outcome, ""),
+                    JobReadsWritesAndOutput::unsuccessful(plan.base_revision, why.outcome, ""),
                     why.clone(),
                 ),
                 _ => plan,
@@ -229,7 +234,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         // Keep a firmware job's indeterminate outcome even if the job was stopped. A BMC keeps
         // writing firmware after a job is cancelled, and only the job function knows whether a
         // write is in progress.
-        if plan.outcome == Outcome::Indeterminate && self.job.excludes_queue_from_deadline() {
+        if plan.outcome == Outcome::Indeterminate && self.job.deadline_starts_after_queue() {
             return plan;
         }
         let by = live.and_then(|job| job.cancel.as_deref());
@@ -254,15 +259,15 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             },
             _ => return plan,
         };
-        stopped_job_result(live, JobPlan { error: None, ..plan }, why)
+        stopped_job_result(live, JobReadsWritesAndOutput { error: None, ..plan }, why)
     }
 
     /// The proposal that finishes the job. `None` if this node is not the leader of the term in
     /// which the job function began.
     pub fn build_finish_proposal(
         &self,
-        leadership: Leadership,
-        plan: JobPlan,
+        leadership: LocalLeadershipStatus,
+        plan: JobReadsWritesAndOutput,
         finished: Time,
     ) -> Option<FinishJobProposal> {
         let executed = Some(self.executed);
@@ -280,7 +285,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     pub fn on_proposal_outcome(
         &mut self,
         outcome: ProposalOutcome<'_>,
-        leadership: Leadership,
+        leadership: LocalLeadershipStatus,
         newest: &Arc<State>,
     ) -> JobDriverAction {
         match outcome {
@@ -323,13 +328,16 @@ fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
 
 /// Replaces a job result that is too large for a log entry. The result's writes are dropped, so a
 /// success becomes a failure. Any other outcome only loses its output.
-pub fn replace_oversized_job_result(plan: JobPlan) -> JobPlan {
+pub fn replace_oversized_job_result(plan: JobReadsWritesAndOutput) -> JobReadsWritesAndOutput {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
         other => other,
     };
     let why = "what it came to is longer than a record may be";
-    JobPlan { open: plan.open, ..JobPlan::unsuccessful(plan.base_revision, outcome, why) }
+    JobReadsWritesAndOutput {
+        open: plan.open,
+        ..JobReadsWritesAndOutput::unsuccessful(plan.base_revision, outcome, why)
+    }
 }
 
 /// The job's commands whose result is unknown.
@@ -340,7 +348,11 @@ fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<Com
 
 /// The result of a job that was stopped. The outcome is taken from the stop reason, or is
 /// indeterminate if a command's result is unknown.
-fn stopped_job_result(live: Option<&Arc<Job>>, plan: JobPlan, why: JobStopReason) -> JobPlan {
+fn stopped_job_result(
+    live: Option<&Arc<Job>>,
+    plan: JobReadsWritesAndOutput,
+    why: JobStopReason,
+) -> JobReadsWritesAndOutput {
     let unknown: Vec<_> = unresolved_commands(live).collect();
     if !unknown.is_empty() {
         let named = unknown.iter().take(LISTED_COMMANDS_MAX);
@@ -351,9 +363,9 @@ fn stopped_job_result(live: Option<&Arc<Job>>, plan: JobPlan, why: JobStopReason
         }
         let error = Some(format!("{}; the end of {} is not known", why.text, named.join(", ")));
         let open = unknown.iter().map(|command| command.name.clone()).collect();
-        return JobPlan { outcome: Outcome::Indeterminate, error, open, ..plan };
+        return JobReadsWritesAndOutput { outcome: Outcome::Indeterminate, error, open, ..plan };
     }
-    JobPlan { outcome: why.outcome, error: Some(why.text), ..plan }
+    JobReadsWritesAndOutput { outcome: why.outcome, error: Some(why.text), ..plan }
 }
 
 #[cfg(test)]
@@ -362,10 +374,10 @@ mod tests {
     use tiebeam_core::fixture;
     use tiebeam_core::raft_proposal::{
         Body, CancelJobProposal, ConfigReadSetEntry, JobSubmission, PlannedStateWrite,
-        ScheduleJobProposal, SingleEntryJobProposal,
+        SingleEntryJobProposal, StartWaitingJobProposal,
     };
 
-    const LEADERSHIP: Leadership = Leadership { is_leader: true, term: 1 };
+    const LEADERSHIP: LocalLeadershipStatus = LocalLeadershipStatus { is_leader: true, term: 1 };
     const EARLY: MonotonicAndClusterTime = MonotonicAndClusterTime { now_us: 5, clock_us: 5 };
 
     /// A job that acts and has begun a command on node 11.
@@ -376,7 +388,7 @@ mod tests {
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         fixture::apply_next_entry(
             &mut state,
-            Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }),
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(1) }),
         );
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         state
@@ -398,7 +410,7 @@ mod tests {
     }
 
     fn end(state: &State, now_us: u64, outcome: Outcome) -> (Outcome, String) {
-        let plan = JobPlan::unsuccessful(1, outcome, "node 13: not that one");
+        let plan = JobReadsWritesAndOutput::unsuccessful(1, outcome, "node 13: not that one");
         let ended = new_driver(state).final_job_result(state, now_us, plan);
         (ended.outcome, ended.error.unwrap_or_default())
     }
@@ -412,8 +424,11 @@ mod tests {
         ] {
             let output = Some(serde_json::json!("x").into());
             let open = vec!["run-n11".to_owned()];
-            let plan =
-                JobPlan { output, open: open.clone(), ..JobPlan::unsuccessful(7, outcome, "") };
+            let plan = JobReadsWritesAndOutput {
+                output,
+                open: open.clone(),
+                ..JobReadsWritesAndOutput::unsuccessful(7, outcome, "")
+            };
             let short = replace_oversized_job_result(plan);
             assert_eq!((short.outcome, short.base_revision, short.open), (told, 7, open));
             assert_eq!((short.output, short.writes.len()), (None, 0));
@@ -447,9 +462,12 @@ mod tests {
     fn stopping_job_makes_no_change() {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
-        let done = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+        let done = JobReadsWritesAndOutput {
+            error: None,
+            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+        };
         let write = PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
-        let change = JobPlan { writes: vec![write], ..done.clone() };
+        let change = JobReadsWritesAndOutput { writes: vec![write], ..done.clone() };
         let mut late = new_driver(&state);
         assert_eq!(late.final_job_result(&state, 6, change.clone()), change);
         let late_us = late.next_deadline_us();
@@ -495,9 +513,12 @@ mod tests {
             new_driver(&state).on_proposal_outcome(ProposalOutcome::NotMaster, leadership, &newest)
         };
         assert_eq!(told(LEADERSHIP), JobDriverAction::ProposeIn(FINISH_RETRY_US));
-        assert_eq!(told(Leadership { is_leader: false, ..LEADERSHIP }), JobDriverAction::Done);
         assert_eq!(
-            told(Leadership { term: 2, ..LEADERSHIP }),
+            told(LocalLeadershipStatus { is_leader: false, ..LEADERSHIP }),
+            JobDriverAction::Done
+        );
+        assert_eq!(
+            told(LocalLeadershipStatus { term: 2, ..LEADERSHIP }),
             JobDriverAction::Done,
             "it was elected anew"
         );
@@ -508,7 +529,10 @@ mod tests {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
         let change = |state: &mut State, value: u64| {
-            let mut plan = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+            let mut plan = JobReadsWritesAndOutput {
+                error: None,
+                ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            };
             plan.writes =
                 vec![PlannedStateWrite::Set { path: "app/a".into(), value: value.into() }];
             let submission = fixture::config_set_submission(state);
@@ -520,8 +544,11 @@ mod tests {
         let mut run = new_driver(&state);
         assert_eq!(run.state_seen_by_job().revision, 1, "the revision that it was scheduled on");
         let read = ConfigReadSetEntry { path: "app/a".into(), seen: None };
-        let plan =
-            JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+        let plan = JobReadsWritesAndOutput {
+            reads: vec![read],
+            error: None,
+            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+        };
         let finish = run.build_finish_proposal(LEADERSHIP, plan, Time(4)).expect("it leads");
         let answer = fixture::apply_next_entry(&mut state, Body::Finish(Box::new(finish))).0;
         change(&mut state, 2);

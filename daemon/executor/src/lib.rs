@@ -28,14 +28,14 @@ use tiebeam_core::State;
 
 /// A node's leadership, as raft last reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
+pub struct LocalLeadershipStatus {
     /// Whether this node is the raft leader.
     pub is_leader: bool,
     /// The newest term that this node knows.
     pub term: u64,
 }
 
-impl Leadership {
+impl LocalLeadershipStatus {
     /// Whether this node is the leader and has applied the first entry of its term. Only then has
     /// it applied everything that earlier masters committed.
     pub fn is_master(&self, state: &State) -> bool {

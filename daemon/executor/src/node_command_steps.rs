@@ -1,7 +1,7 @@
 //! Decides the next step for a command that a job requests. A command is identified by its key and
 //! digest, and a recorded result is returned at once.
 
-use crate::Leadership;
+use crate::LocalLeadershipStatus;
 use crate::job_function_driver::ProposalOutcome;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -134,7 +134,7 @@ pub fn find_unrequested_logged_command(
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandIntentOutcome {
+pub enum CommandProposalRetryDecision {
     /// Call [`next_command_action`] again after this many microseconds. If the log entry that
     /// requests the command (its intent entry) is still missing then, the entry is proposed again.
     /// A duplicate is harmless, because the state machine treats it as the original entry.
@@ -151,29 +151,33 @@ pub fn decide_after_intent_proposal(
     state: &State,
     job: u64,
     outcome: ProposalOutcome<'_>,
-    leadership: Leadership,
-) -> CommandIntentOutcome {
+    leadership: LocalLeadershipStatus,
+) -> CommandProposalRetryDecision {
     match outcome {
         ProposalOutcome::Applied(ApplyResult::Refused(error)) => {
             let live = state.jobs.get(&job);
             let text = error.message.clone();
-            CommandIntentOutcome::Refused(match live {
+            CommandProposalRetryDecision::Refused(match live {
                 _ if error.code == ErrorCode::Forbidden => CommandGiveUpReason::Denied(text),
                 Some(job) if job.cancel.is_some() => CommandGiveUpReason::Cancelled(text),
                 Some(job) if state.clock_us >= job.deadline_us => CommandGiveUpReason::Late(text),
                 _ => CommandGiveUpReason::Indeterminate(text),
             })
         }
-        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => CommandIntentOutcome::RetryIn(0),
+        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => {
+            CommandProposalRetryDecision::RetryIn(0)
+        }
         // The log is full, or a leadership transfer is in progress and may still be aborted.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
-            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+            CommandProposalRetryDecision::RetryIn(PROPOSAL_RETRY_US)
         }
         // This node is no longer the master. The `Indeterminate` refusal below does not become the
         // job's outcome, because the next master runs the job function again.
-        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => CommandIntentOutcome::Refused(
-            CommandGiveUpReason::Indeterminate("this node is not the master".to_owned()),
-        ),
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => {
+            CommandProposalRetryDecision::Refused(CommandGiveUpReason::Indeterminate(
+                "this node is not the master".to_owned(),
+            ))
+        }
     }
 }
 
@@ -181,7 +185,7 @@ pub fn decide_after_intent_proposal(
 /// in the log, or another master now runs the job.
 pub fn child_cancel_retry_delay(
     outcome: ProposalOutcome<'_>,
-    leadership: Leadership,
+    leadership: LocalLeadershipStatus,
 ) -> Option<u64> {
     match outcome {
         ProposalOutcome::Applied(_) => None,
@@ -197,7 +201,7 @@ mod tests {
         single_node_state,
     };
     use tiebeam_core::raft_proposal::{
-        Body, CommandRunIntent, MemoizedJobValueProposal, ScheduleJobProposal,
+        Body, CommandRunIntent, MemoizedJobValueProposal, StartWaitingJobProposal,
     };
 
     /// A State in which job 1 runs and has no commands.
@@ -207,20 +211,20 @@ mod tests {
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         apply_next_entry(
             &mut state,
-            Body::Schedule(ScheduleJobProposal { job: 1, time: Default::default() }),
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Default::default() }),
         );
         state
     }
 
     #[test]
     fn child_cancel_is_proposed_until_it_is_in_the_log() {
-        let leads = Leadership { is_leader: true, term: 3 };
+        let leads = LocalLeadershipStatus { is_leader: true, term: 3 };
         for outcome in
             [ProposalOutcome::TooBusy, ProposalOutcome::NotMaster, ProposalOutcome::Unknown]
         {
             assert_eq!(child_cancel_retry_delay(outcome, leads), Some(PROPOSAL_RETRY_US));
             assert_eq!(
-                child_cancel_retry_delay(outcome, Leadership::default()),
+                child_cancel_retry_delay(outcome, LocalLeadershipStatus::default()),
                 None,
                 "another master's"
             );
@@ -237,26 +241,26 @@ mod tests {
     #[test]
     fn intent_with_unknown_outcome_is_retried() {
         let state = State::default();
-        let leadership = Leadership { is_leader: true, term: 3 };
+        let leadership = LocalLeadershipStatus { is_leader: true, term: 3 };
         let told = |told| decide_after_intent_proposal(&state, 7, told, leadership);
-        assert_eq!(told(ProposalOutcome::Unknown), CommandIntentOutcome::RetryIn(0));
+        assert_eq!(told(ProposalOutcome::Unknown), CommandProposalRetryDecision::RetryIn(0));
         assert_eq!(
             told(ProposalOutcome::NotMaster),
-            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+            CommandProposalRetryDecision::RetryIn(PROPOSAL_RETRY_US)
         );
         assert_eq!(
             told(ProposalOutcome::TooBusy),
-            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+            CommandProposalRetryDecision::RetryIn(PROPOSAL_RETRY_US)
         );
         let gone = decide_after_intent_proposal(
             &state,
             7,
             ProposalOutcome::NotMaster,
-            Leadership::default(),
+            LocalLeadershipStatus::default(),
         );
         assert!(matches!(
             gone,
-            CommandIntentOutcome::Refused(CommandGiveUpReason::Indeterminate(_))
+            CommandProposalRetryDecision::Refused(CommandGiveUpReason::Indeterminate(_))
         ));
     }
 
@@ -265,11 +269,11 @@ mod tests {
         let mut state = running_state();
         state.clock_us = state.jobs[&1].deadline_us;
         let answer = apply_next_entry(&mut state, command_intent_entry(11)).0;
-        let leadership = Leadership { is_leader: true, term: 1 };
+        let leadership = LocalLeadershipStatus { is_leader: true, term: 1 };
         let next =
             decide_after_intent_proposal(&state, 1, ProposalOutcome::Applied(&answer), leadership);
         assert!(
-            matches!(next, CommandIntentOutcome::Refused(CommandGiveUpReason::Late(_))),
+            matches!(next, CommandProposalRetryDecision::Refused(CommandGiveUpReason::Late(_))),
             "{next:?}"
         );
     }

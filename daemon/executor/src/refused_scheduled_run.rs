@@ -14,7 +14,7 @@ use tiebeam_proto::record::Mode;
 
 /// Builds the submission of a scheduled run that failed admission, so that the history records the
 /// refusal. The parameters are omitted, because they were not validated and may hold a secret.
-pub fn refused_run_submission(
+pub fn submission_for_refused_run(
     state: &State,
     declaration: &JobDeclaration,
     caller: JobCallContext,

@@ -12,7 +12,7 @@ use tiebeam_proto::record::JobRecord;
 ///
 /// # Errors
 /// The record is not a plan for this job, or the call omits a secret parameter.
-pub fn bind_call_to_plan(
+pub fn complete_call_from_saved_plan(
     declaration: &JobDeclaration,
     kwargs: &mut JobCallOptions,
     record: &JobRecord,

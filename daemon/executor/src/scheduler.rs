@@ -5,14 +5,14 @@
 //! handling. The job functions of running jobs are run again, and their recorded command results
 //! are returned at once. The caller performs the scheduler's actions in order.
 
-use crate::Leadership;
+use crate::LocalLeadershipStatus;
 use crate::commit_wait::{self, MemberProgressSource};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::ConfigPropagationStatus;
 use tiebeam_core::raft_proposal::{
-    Body, CancelJobProposal, MarkJobsCommittedProposal, ScheduleJobProposal,
+    Body, CancelJobProposal, MarkJobsCommittedProposal, StartWaitingJobProposal,
 };
 use tiebeam_proto::time::Time;
 
@@ -29,7 +29,7 @@ pub struct SchedulerInput<'a> {
     /// This node's id.
     pub own: u32,
     /// Whether this node leads, and in which term.
-    pub leadership: Leadership,
+    pub leadership: LocalLeadershipStatus,
     /// The newest applied State.
     pub state: &'a State,
     /// This node's monotonic clock, in microseconds.
@@ -61,7 +61,7 @@ impl SchedulerAction {
         Some(match self {
             SchedulerAction::Run(_) => return None,
             SchedulerAction::Schedule(job) => {
-                Body::Schedule(ScheduleJobProposal { job: *job, time })
+                Body::Schedule(StartWaitingJobProposal { job: *job, time })
             }
             SchedulerAction::TimeOut { job } => {
                 Body::Cancel(CancelJobProposal { job: *job, user: String::new(), time, late: true })
@@ -183,7 +183,7 @@ impl<F: FaultInjector> Scheduler<F> {
         members: &impl MemberProgressSource,
     ) -> Vec<SchedulerAction> {
         self.first_seen_us.retain(|job, _| input.state.uncommitted.contains(job));
-        let wait_us = commit_wait::commit_timeout_us(input.state);
+        let wait_us = commit_wait::member_apply_timeout_us(input.state);
         let mut groups: BTreeMap<ConfigPropagationStatus, Vec<u64>> = BTreeMap::new();
         for (job, index) in changes.iter().take(COMMITTED_MAX) {
             let since = *self.first_seen_us.entry(*job).or_insert(input.now_us);

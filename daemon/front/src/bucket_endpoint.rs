@@ -3,15 +3,15 @@
 //! itself, and never redirects them.
 
 use super::bucket_request::{
-    BucketError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
+    BucketHttpError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
 };
 use super::byte_range::RangeResponseHead;
-use super::http_connection::{HttpConnection, ServedHttpEndpoints};
+use super::http_connection::{HttpConnection, HttpConnectionRole};
 use super::http_response::{self, ByteStream, HttpResponse};
 use super::request_body;
-use super::request_credentials::{self, UnverifiedCredentials};
+use super::request_credentials::{self, CredentialExtractionResult};
 use super::request_metadata::request_facts;
-use super::request_router::drain_and_respond;
+use super::request_router::discard_body_and_respond;
 use super::service_trait::RpcCallContext;
 use http::header::{
     CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_NONE_MATCH, IF_RANGE, RANGE,
@@ -27,11 +27,11 @@ use std::sync::Arc;
 const PREFIX: &str = "/files";
 
 /// The part of a request's path that names a bucket or file. `None` for another endpoint.
-pub(super) fn strip_bucket_url_prefix(scope: ServedHttpEndpoints, path: &str) -> Option<&str> {
+pub(super) fn strip_bucket_url_prefix(scope: HttpConnectionRole, path: &str) -> Option<&str> {
     let rest = match scope {
-        ServedHttpEndpoints::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
-        ServedHttpEndpoints::Rpc => path.strip_prefix(PREFIX)?,
-        ServedHttpEndpoints::Metrics | ServedHttpEndpoints::Join => return None,
+        HttpConnectionRole::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
+        HttpConnectionRole::Rpc => path.strip_prefix(PREFIX)?,
+        HttpConnectionRole::Metrics | HttpConnectionRole::Join => return None,
     };
     rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
 }
@@ -48,7 +48,7 @@ pub(super) async fn handle_request(
         Method::DELETE => BucketOperation::Delete,
         _ => {
             let response = http_response::method_not_allowed("GET, HEAD, PUT, DELETE");
-            return drain_and_respond(parts, body, response).await;
+            return discard_body_and_respond(parts, body, response).await;
         }
     };
     let mut body = UploadBody { incoming: body, is_arriving: !parts.headers.contains_key(EXPECT) };
@@ -73,8 +73,8 @@ fn parse_request(
     parts: &Parts,
     operation: BucketOperation,
     encoded_path: &str,
-) -> Result<BucketRequest, BucketError> {
-    let bad_request = |text| BucketError::new(StatusCode::BAD_REQUEST, text);
+) -> Result<BucketRequest, BucketHttpError> {
+    let bad_request = |text| BucketHttpError::new(StatusCode::BAD_REQUEST, text);
     let path = percent_decode_str(encoded_path).decode_utf8();
     let path = path.map_err(|_| bad_request("a path must be UTF-8"))?;
     if operation != BucketOperation::Read && parts.uri.query().is_some() {
@@ -85,8 +85,8 @@ fn parse_request(
     }
     let credentials =
         match request_credentials::extract_credentials(&parts.headers, &connection.peer) {
-            UnverifiedCredentials::Login(credentials) => Some(credentials),
-            UnverifiedCredentials::None | UnverifiedCredentials::Malformed => None,
+            CredentialExtractionResult::Login(credentials) => Some(credentials),
+            CredentialExtractionResult::None | CredentialExtractionResult::Malformed => None,
         };
     let node = connection.shared.service.node_id();
     let bytes = request_body::content_length(&parts.headers).unwrap_or(0);
@@ -101,26 +101,26 @@ fn parse_request(
         path: path.into_owned(),
         credentials,
         scheme: request_credentials::auth_scheme(&parts.headers),
-        is_bucketfs_port: connection.role == ServedHttpEndpoints::BucketFs,
+        is_bucketfs_port: connection.role == HttpConnectionRole::BucketFs,
         call,
     })
 }
 
-fn render_reply(parts: &Parts, reply: Result<BucketReply, BucketError>) -> HttpResponse {
+fn render_reply(parts: &Parts, reply: Result<BucketReply, BucketHttpError>) -> HttpResponse {
     match reply {
         Ok(BucketReply::Done) => http_response::text_without_newline(StatusCode::OK, ""),
         Ok(BucketReply::Lines(lines)) => http_response::with_stream(http_response::TEXT, lines),
         Ok(BucketReply::File { sha256, bytes, read }) => render_file(parts, &sha256, bytes, read),
-        Err(BucketError { status: StatusCode::SERVICE_UNAVAILABLE, text }) => {
+        Err(BucketHttpError { status: StatusCode::SERVICE_UNAVAILABLE, text }) => {
             http_response::unavailable(&text)
         }
-        Err(BucketError { status: StatusCode::UNAUTHORIZED, text }) => {
+        Err(BucketHttpError { status: StatusCode::UNAUTHORIZED, text }) => {
             let mut response = request_credentials::basic_challenge_response(parts);
             let (head, body) = http_response::text(StatusCode::UNAUTHORIZED, text).into_parts();
             response.headers_mut().extend(head.headers);
             response.map(|_| body)
         }
-        Err(BucketError { status, text }) => http_response::text(status, text),
+        Err(BucketHttpError { status, text }) => http_response::text(status, text),
     }
 }
 

@@ -45,19 +45,19 @@ pub enum BucketReply {
 }
 
 #[derive(Debug)]
-pub struct BucketError {
+pub struct BucketHttpError {
     pub status: StatusCode,
     /// One sentence with the cause and the remedy.
     pub text: String,
 }
 
-impl BucketError {
-    pub fn new(status: StatusCode, text: impl ToString) -> BucketError {
-        BucketError { status, text: text.to_string() }
+impl BucketHttpError {
+    pub fn new(status: StatusCode, text: impl ToString) -> BucketHttpError {
+        BucketHttpError { status, text: text.to_string() }
     }
 
-    pub fn unavailable(text: impl ToString) -> BucketError {
-        BucketError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    pub fn unavailable(text: impl ToString) -> BucketHttpError {
+        BucketHttpError::new(StatusCode::SERVICE_UNAVAILABLE, text)
     }
 }
 
@@ -79,16 +79,18 @@ impl UploadBody {
     ///
     /// # Errors
     /// The body broke off, or the client fell silent.
-    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketHttpError> {
         let next = tokio::time::timeout(SILENCE_MAX, request_body::next_chunk(&mut self.incoming));
         let next = next.await;
         self.is_arriving = next.is_ok();
         match next {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(_)) => Err(BucketError::new(StatusCode::BAD_REQUEST, "the upload broke off")),
+            Ok(Err(_)) => {
+                Err(BucketHttpError::new(StatusCode::BAD_REQUEST, "the upload broke off"))
+            }
             Err(_) => {
                 let text = format!("no byte of the upload came for {} s", SILENCE_MAX.as_secs());
-                Err(BucketError::new(StatusCode::REQUEST_TIMEOUT, text))
+                Err(BucketHttpError::new(StatusCode::REQUEST_TIMEOUT, text))
             }
         }
     }

@@ -41,13 +41,13 @@ pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> ParsedRestRequest {
     match jsonrpc::parse_json(body) {
         Err(error) => ParsedRestRequest::Bare(Err(error)),
         Ok(value) if value.get("jsonrpc").is_some() => {
-            ParsedRestRequest::Enveloped(parse_enveloped_request(value, shared))
+            ParsedRestRequest::Enveloped(parse_jsonrpc_rest_request(value, shared))
         }
-        Ok(value) => ParsedRestRequest::Bare(parse_bare_request(value)),
+        Ok(value) => ParsedRestRequest::Bare(parse_plain_json_request(value)),
     }
 }
 
-fn parse_bare_request(value: Value) -> Result<(String, Params), RpcError> {
+fn parse_plain_json_request(value: Value) -> Result<(String, Params), RpcError> {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut request) = value else {
         return invalid("the body is one object");
@@ -111,7 +111,7 @@ fn parse_method_params(given: Option<Value>) -> Result<Params, RpcError> {
     }
 }
 
-fn parse_enveloped_request(value: Value, shared: &ApiServerSharedState) -> JsonRpcCall {
+fn parse_jsonrpc_rest_request(value: Value, shared: &ApiServerSharedState) -> JsonRpcCall {
     let JsonRpcCall { id, call } = jsonrpc::parse_call(value);
     let call = call.and_then(|(name, params)| {
         if shared.is_rpc_method(&name) {
@@ -204,15 +204,18 @@ mod tests {
             "params": {"params": {}, "dry_run": false, "volatile": false}});
         let kwargs = json!({"params": {}, "dry_run": false, "volatile": false});
         let expected = Params::Positional(vec!["node_list".into(), kwargs]);
-        assert_eq!(parse_bare_request(body), Ok(("job_start".to_owned(), expected)));
+        assert_eq!(parse_plain_json_request(body), Ok(("job_start".to_owned(), expected)));
 
         let body = json!({"method": "job_result", "params": {"job_id": "11.3"}});
         let map = Map::from_iter([("id".to_owned(), json!("11.3"))]);
-        assert_eq!(parse_bare_request(body), Ok(("job_result".to_owned(), Params::Named(map))));
+        assert_eq!(
+            parse_plain_json_request(body),
+            Ok(("job_result".to_owned(), Params::Named(map)))
+        );
 
         let body = json!({"method": "job_desc", "job": "user_create", "params": {}});
         let list = Params::Positional(vec!["user_create".into()]);
-        assert_eq!(parse_bare_request(body), Ok(("job_desc".to_owned(), list)));
+        assert_eq!(parse_plain_json_request(body), Ok(("job_desc".to_owned(), list)));
     }
 
     #[test]
@@ -222,15 +225,15 @@ mod tests {
             (json!({"method": "job_list", "kwargs": {}}), "kwargs"),
             (json!({"method": "job_desc", "job": "x", "params": {"a": 1}}), "params"),
         ] {
-            let error = parse_bare_request(body.clone()).expect_err("refused");
+            let error = parse_plain_json_request(body.clone()).expect_err("refused");
             assert_eq!(error.field.as_deref(), Some(field), "{body}");
         }
         let two = json!({"id": "11.3", "job_id": "11.4"});
-        let cancel = parse_bare_request(json!({"method": "job_cancel", "params": two}));
+        let cancel = parse_plain_json_request(json!({"method": "job_cancel", "params": two}));
         let both = two.as_object().cloned().unwrap_or_default();
         assert_eq!(cancel, Ok(("job_cancel".to_owned(), Params::Named(both))));
         let numbered = json!({"method": "job_list", "id": 7, "job": null});
-        assert_eq!(parse_bare_request(numbered), Ok(("job_list".to_owned(), Params::none())));
+        assert_eq!(parse_plain_json_request(numbered), Ok(("job_list".to_owned(), Params::none())));
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Drop for PerIpHandshakeGuard {
 
 /// The key under which a client address's handshakes are limited. IPv6 addresses are reduced to
 /// their /64 prefix, because one host controls at least a /64.
-fn rate_limit_key(address: IpAddr) -> IpAddr {
+fn handshake_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64)),
         v4 => v4,
@@ -115,7 +115,10 @@ impl ApiConnectionLimiter {
 
     /// Waits for a handshake permit. The caller must apply a timeout. Returns `None` only if a
     /// semaphore is closed, which never happens while the API server runs.
-    pub async fn acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
+    pub async fn acquire_handshake_permit(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> Option<HandshakePermit> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.acquire_owned().await.ok()?;
         let all = Arc::clone(&self.handshakes).acquire_owned().await.ok()?;
@@ -123,7 +126,10 @@ impl ApiConnectionLimiter {
     }
 
     /// Acquires a handshake permit without waiting.
-    pub fn try_acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
+    pub fn try_acquire_handshake_permit(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> Option<HandshakePermit> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.try_acquire_owned().ok()?;
         let all = Arc::clone(&self.handshakes).try_acquire_owned().ok()?;
@@ -134,7 +140,7 @@ impl ApiConnectionLimiter {
         self: &Arc<Self>,
         address: IpAddr,
     ) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
-        let source = rate_limit_key(address);
+        let source = handshake_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
             let entry = sources.entry(source).or_insert_with(|| PerIpHandshakeSemaphore {
@@ -149,7 +155,7 @@ impl ApiConnectionLimiter {
 
     /// Creates the guard that counts a request body's bytes against the memory limit. The count
     /// starts at zero.
-    pub fn new_body_permit(self: &Arc<Self>) -> RequestBodyMemoryPermit {
+    pub fn new_body_memory_permit(self: &Arc<Self>) -> RequestBodyMemoryPermit {
         RequestBodyMemoryPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
@@ -192,12 +198,12 @@ mod tests {
         let address: IpAddr = [127, 0, 0, 1].into();
         let mut turns = Vec::new();
         for _ in 0..HANDSHAKES_PER_SOURCE_MAX {
-            turns.push(admission.acquire_handshake(address).await);
+            turns.push(admission.acquire_handshake_permit(address).await);
         }
-        let mut next = Box::pin(admission.acquire_handshake(address));
+        let mut next = Box::pin(admission.acquire_handshake_permit(address));
         assert!(futures_util::poll!(&mut next).is_pending());
-        assert!(admission.try_acquire_handshake(address).is_none());
-        let other = admission.acquire_handshake([127, 0, 0, 2].into()).await;
+        assert!(admission.try_acquire_handshake_permit(address).is_none());
+        let other = admission.acquire_handshake_permit([127, 0, 0, 2].into()).await;
         assert!(other.is_some());
         turns.pop();
         assert!(futures_util::poll!(&mut next).is_ready());
@@ -207,7 +213,7 @@ mod tests {
 
     #[test]
     fn addresses_of_one_ipv6_network_are_one_source() {
-        let of = |text: &str| text.parse().map(rate_limit_key).ok();
+        let of = |text: &str| text.parse().map(handshake_limit_key).ok();
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
         assert_eq!(of("::ffff:10.0.0.1"), of("10.0.0.1"));
@@ -216,8 +222,8 @@ mod tests {
     #[test]
     fn bodies_together_are_bounded() {
         let admission = ApiConnectionLimiter::new();
-        let mut one = admission.new_body_permit();
-        let mut two = admission.new_body_permit();
+        let mut one = admission.new_body_memory_permit();
+        let mut two = admission.new_body_memory_permit();
         assert!(one.try_add(BODIES_BYTES_MAX - 10));
         assert!(!two.try_add(11));
         assert!(two.try_add(10));

@@ -88,7 +88,7 @@ pub enum HttpVersion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServedHttpEndpoints {
+pub enum HttpConnectionRole {
     /// All endpoints.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
@@ -122,7 +122,7 @@ pub struct HttpConnection {
     pub shared: Arc<ApiServerSharedState>,
     /// The client at the other end of the connection.
     pub peer: HttpRemoteEndpoint,
-    pub role: ServedHttpEndpoints,
+    pub role: HttpConnectionRole,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.
     pub permit: OwnedSemaphorePermit,

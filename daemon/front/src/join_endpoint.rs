@@ -8,7 +8,7 @@ use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::request_body;
 use super::request_metadata::request_facts;
-use super::request_router::{body_error_response, drain_and_respond};
+use super::request_router::{body_error_response, discard_body_and_respond};
 use super::service_trait::{MasterLocation, NodeJoinHttpRequest};
 use http::request::Parts;
 use hyper::body::Incoming;
@@ -28,11 +28,11 @@ pub async fn handle_join(
     match shared.service.master_location() {
         MasterLocation::Here => {}
         MasterLocation::NoMaster => {
-            return drain_and_respond(&parts, body, http_response::no_master()).await;
+            return discard_body_and_respond(&parts, body, http_response::no_master()).await;
         }
         MasterLocation::Master { address } => {
             let redirect = http_response::redirect(&format!("https://{address}/join"));
-            return drain_and_respond(&parts, body, redirect).await;
+            return discard_body_and_respond(&parts, body, redirect).await;
         }
     }
     let read =

@@ -112,12 +112,12 @@ impl MethodTable {
         let extensions = build_call_extensions(context, params);
         let response =
             callback(to_jsonrpsee_id(id), raw, ConnectionId(0), usize::MAX, extensions).await;
-        to_method_reply(response, id)
+        to_serialized_response(response, id)
     }
 
     /// Starts or ends a subscription of a `/ws` connection. Returns `None` for `subscribe` when its
     /// response is sent through the subscriber's channel, ahead of the first event.
-    pub async fn call_subscription(
+    pub async fn subscribe_or_unsubscribe(
         &self,
         subscriber: &WebSocketSubscriber,
         context: &Arc<RequestContext>,
@@ -147,7 +147,7 @@ impl MethodTable {
                 let raw = RawParams::new(Some(&raw));
                 let response =
                     callback(to_jsonrpsee_id(id), raw, connection, usize::MAX, Extensions::new());
-                Some(to_method_reply(response, id))
+                Some(to_serialized_response(response, id))
             }
             _ => Some(error_reply(id, &unknown_method_error(method))),
         }
@@ -257,7 +257,7 @@ fn is_jsonrpsee_id(id: &Value) -> bool {
     id.is_null() || id.is_string() || id.is_u64()
 }
 
-fn to_method_reply(response: MethodResponse, id: &Value) -> SerializedJsonRpcResponse {
+fn to_serialized_response(response: MethodResponse, id: &Value) -> SerializedJsonRpcResponse {
     let code = response
         .as_error_code()
         .map(|number| ErrorCode::from_number(i64::from(number)).unwrap_or(ErrorCode::Internal));

@@ -78,7 +78,7 @@ pub async fn read_body(
     // A client that sent `Expect: 100-continue` sends the body once the server starts reading it.
     // Remove the header, so that `discard_remaining_body` does not treat the body as unsent.
     let expects = parts.headers.remove(EXPECT).is_some();
-    let mut permit = admission.new_body_permit();
+    let mut permit = admission.new_body_memory_permit();
     let mut bytes = Vec::new();
     let reading = async {
         // Over HTTP/1.1, hyper sends `100 Continue` when the body is read. Over HTTP/2, hyper never

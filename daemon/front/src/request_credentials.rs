@@ -17,7 +17,7 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-pub enum UnverifiedCredentials {
+pub enum CredentialExtractionResult {
     /// The request has no credentials.
     None,
     /// The credentials cannot be parsed. The response is the same as for a wrong password.
@@ -30,21 +30,26 @@ pub enum UnverifiedCredentials {
 pub fn extract_credentials(
     headers: &HeaderMap,
     peer: &HttpRemoteEndpoint,
-) -> UnverifiedCredentials {
+) -> CredentialExtractionResult {
     if let HttpRemoteEndpoint::Unix { uid, pid } = peer {
         // The kernel identifies a unix peer. Ignore the header, which could only impersonate
         // another user.
-        return UnverifiedCredentials::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
+        return CredentialExtractionResult::Login(RequestCredentials::Unix {
+            uid: *uid,
+            pid: *pid,
+        });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
         return parse_authorization(header.as_bytes())
-            .map_or(UnverifiedCredentials::Malformed, UnverifiedCredentials::Login);
+            .map_or(CredentialExtractionResult::Malformed, CredentialExtractionResult::Login);
     }
     match peer {
         HttpRemoteEndpoint::Tcp { certificate: Some(certificate), .. } => {
-            UnverifiedCredentials::Login(RequestCredentials::Certificate(Arc::clone(certificate)))
+            CredentialExtractionResult::Login(RequestCredentials::Certificate(Arc::clone(
+                certificate,
+            )))
         }
-        _ => UnverifiedCredentials::None,
+        _ => CredentialExtractionResult::None,
     }
 }
 

@@ -10,13 +10,13 @@
 
 use super::api_v1;
 use super::bucket_endpoint;
-use super::http_connection::{HttpConnection, ServedHttpEndpoints};
+use super::http_connection::{HttpConnection, HttpConnectionRole};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
 use super::origin_check;
 use super::request_body::{self, BufferedBody, RequestBodyReadError};
 use super::request_credentials::{
-    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+    CredentialExtractionResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
 use super::rpc_body::AnyProtocolRpcRequest;
@@ -37,7 +37,7 @@ use tiebeam_proto::ErrorCode;
 use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RoutedHttpEndpoint {
+enum HttpEndpointKind {
     Rpc,
     Rest,
     /// A route of `/api/v1`, with its allowed HTTP methods.
@@ -56,38 +56,38 @@ enum RoutedHttpEndpoint {
     Metrics,
 }
 
-impl RoutedHttpEndpoint {
-    fn from_path(path: &str) -> Option<RoutedHttpEndpoint> {
+impl HttpEndpointKind {
+    fn from_path(path: &str) -> Option<HttpEndpointKind> {
         Some(match path {
-            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => RoutedHttpEndpoint::Rpc,
-            "/rest" => RoutedHttpEndpoint::Rest,
-            "/join" => RoutedHttpEndpoint::Join,
-            "/ws" => RoutedHttpEndpoint::WebSocket,
-            "/master" => RoutedHttpEndpoint::Master,
-            "/is_master" => RoutedHttpEndpoint::IsMaster,
-            "/health/live" => RoutedHttpEndpoint::Live,
-            "/health/ready" => RoutedHttpEndpoint::Ready,
-            "/metrics" => RoutedHttpEndpoint::Metrics,
+            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => HttpEndpointKind::Rpc,
+            "/rest" => HttpEndpointKind::Rest,
+            "/join" => HttpEndpointKind::Join,
+            "/ws" => HttpEndpointKind::WebSocket,
+            "/master" => HttpEndpointKind::Master,
+            "/is_master" => HttpEndpointKind::IsMaster,
+            "/health/live" => HttpEndpointKind::Live,
+            "/health/ready" => HttpEndpointKind::Ready,
+            "/metrics" => HttpEndpointKind::Metrics,
             _ if status_endpoints::database_name_from_path(path).is_some() => {
-                RoutedHttpEndpoint::DatabasePrimary
+                HttpEndpointKind::DatabasePrimary
             }
             _ if api_v1::is_api_path(path) => {
-                RoutedHttpEndpoint::Facade(api_v1::allowed_methods(path))
+                HttpEndpointKind::Facade(api_v1::allowed_methods(path))
             }
-            web_console::RPC => RoutedHttpEndpoint::ConsoleRpc,
-            _ => RoutedHttpEndpoint::Console(web_console::allowed_methods(path)?),
+            web_console::RPC => HttpEndpointKind::ConsoleRpc,
+            _ => HttpEndpointKind::Console(web_console::allowed_methods(path)?),
         })
     }
 
     /// The allowed HTTP methods, formatted for the `Allow` header.
     const fn allowed_methods(self) -> &'static str {
         match self {
-            RoutedHttpEndpoint::Rpc
-            | RoutedHttpEndpoint::Rest
-            | RoutedHttpEndpoint::Join
-            | RoutedHttpEndpoint::ConsoleRpc => "POST",
-            RoutedHttpEndpoint::WebSocket => "GET",
-            RoutedHttpEndpoint::Facade(methods) | RoutedHttpEndpoint::Console(methods) => methods,
+            HttpEndpointKind::Rpc
+            | HttpEndpointKind::Rest
+            | HttpEndpointKind::Join
+            | HttpEndpointKind::ConsoleRpc => "POST",
+            HttpEndpointKind::WebSocket => "GET",
+            HttpEndpointKind::Facade(methods) | HttpEndpointKind::Console(methods) => methods,
             _ => "GET, HEAD",
         }
     }
@@ -108,7 +108,8 @@ pub async fn handle_request(
     let service = connection.shared.service.as_ref();
     let mut answer = match origin_check::check_origin(&parts, service, !connection.peer.is_unix()) {
         Err(refusal) => {
-            drain_and_respond(&parts, body, http_response::forbidden(refusal.message())).await
+            discard_body_and_respond(&parts, body, http_response::forbidden(refusal.message()))
+                .await
         }
         Ok(()) => {
             let mut answer = route_request(connection, parts, body).await;
@@ -125,7 +126,7 @@ pub async fn handle_request(
 }
 
 /// Drains the unread request body, then returns `answer`.
-pub(super) async fn drain_and_respond(
+pub(super) async fn discard_body_and_respond(
     parts: &Parts,
     mut body: Incoming,
     answer: HttpResponse,
@@ -136,14 +137,14 @@ pub(super) async fn drain_and_respond(
 
 /// The endpoint at this path, if this port serves it.
 fn find_endpoint(
-    scope: ServedHttpEndpoints,
+    scope: HttpConnectionRole,
     path: &str,
     has_console: impl Fn() -> bool,
-) -> Option<RoutedHttpEndpoint> {
-    RoutedHttpEndpoint::from_path(path).filter(|found| match found {
-        RoutedHttpEndpoint::Metrics => true,
-        _ if scope == ServedHttpEndpoints::Metrics => false,
-        RoutedHttpEndpoint::Console(_) | RoutedHttpEndpoint::ConsoleRpc => has_console(),
+) -> Option<HttpEndpointKind> {
+    HttpEndpointKind::from_path(path).filter(|found| match found {
+        HttpEndpointKind::Metrics => true,
+        _ if scope == HttpConnectionRole::Metrics => false,
+        HttpEndpointKind::Console(_) | HttpEndpointKind::ConsoleRpc => has_console(),
         _ => true,
     })
 }
@@ -160,66 +161,68 @@ async fn route_request(
     let has_console = || connection.shared.service.console_cookie_name().is_some();
     let Some(found) = find_endpoint(connection.role, parts.uri.path(), has_console) else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
-        return drain_and_respond(&parts, body, http_response::text(StatusCode::NOT_FOUND, line))
-            .await;
+        return discard_body_and_respond(
+            &parts,
+            body,
+            http_response::text(StatusCode::NOT_FOUND, line),
+        )
+        .await;
     };
-    if connection.role == ServedHttpEndpoints::Join && found != RoutedHttpEndpoint::Join {
+    if connection.role == HttpConnectionRole::Join && found != HttpEndpointKind::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
-        return drain_and_respond(&parts, body, http_response::forbidden(line)).await;
+        return discard_body_and_respond(&parts, body, http_response::forbidden(line)).await;
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
-        && !matches!(found, RoutedHttpEndpoint::Facade(_))
+        && !matches!(found, HttpEndpointKind::Facade(_))
     {
         return origin_check::cors_preflight_response(found.allowed_methods());
     }
-    if web_console::is_browser_at_root(&parts) && has_console() {
+    if web_console::is_browser_get_of_root_path(&parts) && has_console() {
         return http_response::redirect(web_console::ROOT_FROM_TOP);
     }
     if !found.allows_method(&parts.method) {
         let response = http_response::method_not_allowed(found.allowed_methods());
-        return drain_and_respond(&parts, body, response).await;
+        return discard_body_and_respond(&parts, body, response).await;
     }
     let service = connection.shared.service.as_ref();
     match found {
-        RoutedHttpEndpoint::Rpc | RoutedHttpEndpoint::Rest | RoutedHttpEndpoint::ConsoleRpc => {
+        HttpEndpointKind::Rpc | HttpEndpointKind::Rest | HttpEndpointKind::ConsoleRpc => {
             handle_rpc(connection, parts, body, found).await
         }
         // Box the larger futures. This function's future is moved several times per call, so it
         // should stay small.
-        RoutedHttpEndpoint::Console(_) => {
+        HttpEndpointKind::Console(_) => {
             Box::pin(web_console::handle_request(connection, parts, body)).await
         }
         // No `/api/v1` route reads a request body, so the body is only drained.
-        RoutedHttpEndpoint::Facade(_) => {
+        HttpEndpointKind::Facade(_) => {
             let response = Box::pin(api_v1::handle_request(connection, &parts)).await;
-            drain_and_respond(&parts, body, response).await
+            discard_body_and_respond(&parts, body, response).await
         }
-        RoutedHttpEndpoint::Join => {
+        HttpEndpointKind::Join => {
             Box::pin(join_endpoint::handle_join(connection, parts, body)).await
         }
-        RoutedHttpEndpoint::WebSocket => {
-            Box::pin(websocket::handle_upgrade(connection, parts)).await
-        }
-        RoutedHttpEndpoint::Master => {
+        HttpEndpointKind::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
+        HttpEndpointKind::Master => {
             status_endpoints::master_address_response(service, parts.uri.query())
         }
-        RoutedHttpEndpoint::IsMaster => status_endpoints::is_master_response(service).await,
-        RoutedHttpEndpoint::DatabasePrimary => {
+        HttpEndpointKind::IsMaster => status_endpoints::leadership_check_response(service).await,
+        HttpEndpointKind::DatabasePrimary => {
             status_endpoints::database_primary_response(service, parts.uri.path())
         }
-        RoutedHttpEndpoint::Live => status_endpoints::health_response(service.liveness()),
-        RoutedHttpEndpoint::Ready => status_endpoints::health_response(service.readiness()),
-        RoutedHttpEndpoint::Metrics => handle_metrics(connection, &parts).await,
+        HttpEndpointKind::Live => status_endpoints::health_response(service.liveness()),
+        HttpEndpointKind::Ready => status_endpoints::health_response(service.readiness()),
+        HttpEndpointKind::Metrics => handle_metrics(connection, &parts).await,
     }
 }
 
 async fn handle_metrics(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    if connection.role == ServedHttpEndpoints::Metrics {
+    if connection.role == HttpConnectionRole::Metrics {
         return status_endpoints::metrics_response(service, None, &parts.headers);
     }
-    let UnverifiedCredentials::Login(credentials) =
+    let CredentialExtractionResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(parts);
@@ -257,7 +260,7 @@ pub(super) async fn authenticate(
 /// Returns a redirect or 503 if the call needs the master, and this node can neither run nor
 /// forward it. The call has not been proposed to raft at that point. Calls on the unix socket are
 /// never redirected.
-pub(super) fn redirect_to_master(
+pub(super) fn redirect_if_master_required(
     connection: &HttpConnection,
     parts: &Parts,
     class: RpcMethodPlacement,
@@ -289,10 +292,10 @@ pub(super) fn redirect_to_master(
 fn extract_rpc_credentials(
     connection: &HttpConnection,
     parts: &Parts,
-    endpoint: RoutedHttpEndpoint,
-) -> UnverifiedCredentials {
+    endpoint: HttpEndpointKind,
+) -> CredentialExtractionResult {
     match endpoint {
-        RoutedHttpEndpoint::ConsoleRpc => web_console::extract_session_credentials(
+        HttpEndpointKind::ConsoleRpc => web_console::extract_session_credentials(
             &parts.headers,
             connection.shared.service.as_ref(),
         ),
@@ -304,19 +307,23 @@ async fn handle_rpc(
     connection: &Arc<HttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
-    endpoint: RoutedHttpEndpoint,
+    endpoint: HttpEndpointKind,
 ) -> HttpResponse {
     if let Some(encoding) = request_body::content_encoding(&parts.headers) {
-        return drain_and_respond(&parts, body, http_response::unsupported_encoding(encoding))
-            .await;
+        return discard_body_and_respond(
+            &parts,
+            body,
+            http_response::unsupported_encoding(encoding),
+        )
+        .await;
     }
     let claim = extract_rpc_credentials(connection, &parts, endpoint);
     let max = match claim {
-        UnverifiedCredentials::Malformed => {
-            return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;
+        CredentialExtractionResult::Malformed => {
+            return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
-        UnverifiedCredentials::None => BODY_BYTES_BEFORE_LOGIN,
-        UnverifiedCredentials::Login(_) => BODY_BYTES_MAX,
+        CredentialExtractionResult::None => BODY_BYTES_BEFORE_LOGIN,
+        CredentialExtractionResult::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
     let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
@@ -333,9 +340,9 @@ async fn handle_rpc(
                 | RequestBodyReadError::TimedOut
                 | RequestBodyReadError::Broken(_),
             ),
-            UnverifiedCredentials::None,
+            CredentialExtractionResult::None,
         ) => {
-            return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;
+            return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
@@ -343,19 +350,19 @@ async fn handle_rpc(
         // If TLS requires client certificates, even a caller who logs in by password must present
         // one. For a login call, therefore ignore a certificate that names no cluster user or node,
         // and let the call's arguments authenticate the caller.
-        UnverifiedCredentials::Login(RequestCredentials::Certificate(own))
-            if message.is_login_call() && lacks_cluster_identity_uri(&own) =>
+        CredentialExtractionResult::Login(RequestCredentials::Certificate(own))
+            if message.is_login_exempt_call() && lacks_cluster_identity_uri(&own) =>
         {
             None
         }
-        UnverifiedCredentials::Login(credentials) => Some(credentials),
-        _ if message.is_login_call() => None,
+        CredentialExtractionResult::Login(credentials) => Some(credentials),
+        _ if message.is_login_exempt_call() => None,
         _ => return basic_challenge_response(&parts),
     };
     let class = message.strictest_placement(shared);
     let runs_locally =
-        |(method, params): &(String, _)| shared.service.can_answer_locally(method, params);
-    if let Some(answer) = redirect_to_master(connection, &parts, class, "https")
+        |(method, params): &(String, _)| shared.service.can_answer_without_master(method, params);
+    if let Some(answer) = redirect_if_master_required(connection, &parts, class, "https")
         && !message.single_call().is_some_and(runs_locally)
     {
         return answer;
@@ -378,11 +385,11 @@ fn lacks_cluster_identity_uri(certificate: &ClientCertificate) -> bool {
 
 fn parse_rpc_body(
     body: &BufferedBody,
-    endpoint: RoutedHttpEndpoint,
+    endpoint: HttpEndpointKind,
     connection: &HttpConnection,
 ) -> AnyProtocolRpcRequest {
     match endpoint {
-        RoutedHttpEndpoint::Rest => {
+        HttpEndpointKind::Rest => {
             AnyProtocolRpcRequest::parse_rest_endpoint_body(&body.bytes, &connection.shared)
         }
         _ => AnyProtocolRpcRequest::parse(&body.bytes),
@@ -399,11 +406,15 @@ pub(super) async fn body_error_response(
     match error {
         RequestBodyReadError::TooLarge => {
             let line = format!("a body has at most {max} bytes");
-            drain_and_respond(parts, body, http_response::text(StatusCode::PAYLOAD_TOO_LARGE, line))
-                .await
+            discard_body_and_respond(
+                parts,
+                body,
+                http_response::text(StatusCode::PAYLOAD_TOO_LARGE, line),
+            )
+            .await
         }
         RequestBodyReadError::OverBudget => {
-            drain_and_respond(parts, body, http_response::unavailable("too busy")).await
+            discard_body_and_respond(parts, body, http_response::unavailable("too busy")).await
         }
         RequestBodyReadError::AwaitsContinue => http_response::expectation_failed(),
         RequestBodyReadError::TimedOut | RequestBodyReadError::Broken(_) => {
@@ -433,7 +444,7 @@ async fn run_rpc_message(
         // Nothing was proposed, so a redirect is safe. The master may have changed while the call
         // was being checked.
         Some(ErrorCode::NoMaster) => {
-            redirect_to_master(connection, parts, RpcMethodPlacement::Master, "https")
+            redirect_if_master_required(connection, parts, RpcMethodPlacement::Master, "https")
                 .unwrap_or_else(http_response::no_master)
         }
         Some(ErrorCode::LoginRequired) => basic_challenge_response(parts),

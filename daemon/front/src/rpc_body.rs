@@ -3,7 +3,7 @@
 
 use super::ApiServerSharedState;
 use super::http_response::HttpResponse;
-use super::rpc_dispatch::{self, RequestContext, is_login_method};
+use super::rpc_dispatch::{self, RequestContext, is_login_exempt_method};
 use super::service_trait::RpcMethodPlacement;
 use super::{confd_rest, jsonrpc, xmlrpc};
 use std::sync::Arc;
@@ -66,8 +66,8 @@ impl AnyProtocolRpcRequest {
     }
 
     /// Whether the body is a single call of a method that needs no login.
-    pub fn is_login_call(&self) -> bool {
-        self.single_call().is_some_and(|(method, _params)| is_login_method(method))
+    pub fn is_login_exempt_call(&self) -> bool {
+        self.single_call().is_some_and(|(method, _params)| is_login_exempt_method(method))
     }
 
     /// The method and its parameters, if the message is a single valid call rather than a batch.

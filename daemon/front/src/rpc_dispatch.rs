@@ -49,7 +49,7 @@ pub struct RequestContext {
 }
 
 /// Whether a method may be called without a login, if it is the only call in its request.
-pub fn is_login_method(method: &str) -> bool {
+pub fn is_login_exempt_method(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
@@ -138,7 +138,7 @@ impl RequestContext {
         open_calls.check_user_limit(self.user_name())?;
         if let Some(answer) = self.call_builtin(method, &params) {
             let answer = answer?;
-            self.charge_answer(weight(&answer));
+            self.charge_call_result_memory(weight(&answer));
             return Ok(answer);
         }
         if self.shared.service.method_placement(method) == RpcMethodPlacement::Unknown {
@@ -165,12 +165,12 @@ impl RequestContext {
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
             open_calls.check_user_limit(self.user_name())?;
         }
-        self.charge_answer(bytes);
+        self.charge_call_result_memory(bytes);
         Ok(answer)
     }
 
     /// Counts one call's result against the user's memory limit until the response is serialized.
-    fn charge_answer(&self, bytes: usize) {
+    fn charge_call_result_memory(&self, bytes: usize) {
         let charge = self.shared.admission.open_calls.track_bytes(self.user_name(), bytes);
         self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).extend(charge);
     }

@@ -5,7 +5,7 @@
 //! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait
 //! once, and tests use a small double. This module holds only declarations.
 
-use super::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
+use super::bucket_request::{BucketHttpError, BucketReply, BucketRequest, UploadBody};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http::StatusCode;
@@ -265,7 +265,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
         false
     }
     /// Whether this node handles the call locally because there is currently no master.
-    fn can_answer_locally(&self, _method: &str, _params: &Params) -> bool {
+    fn can_answer_without_master(&self, _method: &str, _params: &Params) -> bool {
         false
     }
     /// Whether the call changes nothing, so that its response may be dropped and the call retried.
@@ -337,14 +337,14 @@ pub trait DaemonApiService: Send + Sync + 'static {
         &self,
         _request: BucketRequest,
         _body: &'a mut UploadBody,
-    ) -> BoxFuture<'a, Result<BucketReply, BucketError>> {
-        Box::pin(async { Err(BucketError::unavailable("this node serves no files")) })
+    ) -> BoxFuture<'a, Result<BucketReply, BucketHttpError>> {
+        Box::pin(async { Err(BucketHttpError::unavailable("this node serves no files")) })
     }
 
     /// The master of the newest term this node knows.
     fn master(&self) -> Option<MasterHostAndName>;
     /// Whether this node is the master and a quorum confirmed that within one election timeout.
-    fn confirm_master(&self) -> BoxFuture<'static, bool>;
+    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool>;
     /// Whether this node's instance of the database takes writes.
     fn is_database_primary(&self, _name: &str) -> bool {
         false

@@ -29,8 +29,8 @@ pub fn master_address_response(
 }
 
 /// `/is_master`: `true` only if a quorum confirms that this node is the master.
-pub async fn is_master_response(service: &dyn DaemonApiService) -> HttpResponse {
-    true_or_false_response(service.confirm_master().await)
+pub async fn leadership_check_response(service: &dyn DaemonApiService) -> HttpResponse {
+    true_or_false_response(service.confirm_leadership_with_quorum().await)
 }
 
 /// The database's name in a path of the form `/db/NAME/primary`.

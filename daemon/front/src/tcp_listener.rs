@@ -6,7 +6,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints, serve_connection,
+    HttpConnection, HttpConnectionRole, HttpRemoteEndpoint, HttpVersion, serve_connection,
 };
 use super::tls_config::ClientListenerTlsConfig;
 use super::tls_handshake::{
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub(super) enum ListenerKind {
+pub(super) enum TcpListenerService {
     /// The full API over TLS.
     Tls(Arc<ClientListenerTlsConfig>),
     /// Serves only the file buckets, over TLS.
@@ -36,7 +36,7 @@ pub(super) enum ListenerKind {
 /// Accepts TCP connections until `close` is cancelled.
 pub(super) async fn accept_loop(
     listener: TcpListener,
-    kind: ListenerKind,
+    kind: TcpListenerService,
     shared: Arc<ApiServerSharedState>,
     close: CancellationToken,
 ) {
@@ -72,13 +72,13 @@ enum ConnectionPermit {
 }
 
 fn try_acquire_connection_permit(
-    kind: &ListenerKind,
+    kind: &TcpListenerService,
     shared: &ApiServerSharedState,
 ) -> Option<ConnectionPermit> {
     if let Some(permit) = shared.admission.try_acquire_connection() {
         return Some(ConnectionPermit::Client(permit));
     }
-    let takes_peers = matches!(kind, ListenerKind::Tls(_)) && shared.peers.get().is_some();
+    let takes_peers = matches!(kind, TcpListenerService::Tls(_)) && shared.peers.get().is_some();
     let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_only_slot()).flatten();
     peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
 }
@@ -86,7 +86,7 @@ fn try_acquire_connection_permit(
 fn admit_tcp_connection(
     stream: TcpStream,
     address: SocketAddr,
-    kind: &ListenerKind,
+    kind: &TcpListenerService,
     shared: &Arc<ApiServerSharedState>,
 ) {
     let Some(slot) = try_acquire_connection_permit(kind, shared) else {
@@ -99,20 +99,20 @@ fn admit_tcp_connection(
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
         match (kind, slot) {
-            (ListenerKind::Tls(tls), slot) => {
-                serve_tls(stream, address, (&tls, ServedHttpEndpoints::Rpc), shared, slot).await;
+            (TcpListenerService::Tls(tls), slot) => {
+                serve_tls(stream, address, (&tls, HttpConnectionRole::Rpc), shared, slot).await;
             }
-            (ListenerKind::BucketFs(tls), slot) => {
-                serve_tls(stream, address, (&tls, ServedHttpEndpoints::BucketFs), shared, slot)
+            (TcpListenerService::BucketFs(tls), slot) => {
+                serve_tls(stream, address, (&tls, HttpConnectionRole::BucketFs), shared, slot)
                     .await;
             }
-            (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
+            (TcpListenerService::Metrics, ConnectionPermit::Client(permit)) => {
                 let peer = HttpRemoteEndpoint::Tcp { address, tls: None, certificate: None };
                 let connection =
-                    HttpConnection { shared, peer, role: ServedHttpEndpoints::Metrics, permit };
+                    HttpConnection { shared, peer, role: HttpConnectionRole::Metrics, permit };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
-            (ListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
+            (TcpListenerService::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
         }
     });
 }
@@ -136,7 +136,7 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, ServedHttpEndpoints),
+    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionRole),
     shared: Arc<ApiServerSharedState>,
     slot: ConnectionPermit,
 ) {

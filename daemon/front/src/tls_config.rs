@@ -107,7 +107,7 @@ impl ClientListenerTlsConfig {
     /// # Errors
     ///
     /// [`ServerTlsConfigError`]. The previous chain then stays in use.
-    pub fn set_join_chain(
+    pub fn set_join_certificate_chain(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,

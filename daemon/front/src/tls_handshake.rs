@@ -6,7 +6,7 @@
 //! `tcp_listener`.
 
 use super::ApiServerSharedState;
-use super::http_connection::{HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints};
+use super::http_connection::{HttpConnectionRole, HttpRemoteEndpoint, HttpVersion};
 use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
@@ -69,7 +69,7 @@ pub struct TlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: HttpVersion,
-    pub role: ServedHttpEndpoints,
+    pub role: HttpConnectionRole,
     /// The client at the other end of the connection.
     pub peer: HttpRemoteEndpoint,
 }
@@ -100,7 +100,7 @@ pub trait PeerAcceptor: Send + Sync + 'static {
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, ServedHttpEndpoints),
+    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionRole),
     shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
 ) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
@@ -121,7 +121,7 @@ pub async fn accept_tls_connection(
         // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
         // The resulting `no_application_protocol` alert tells the peer that this port accepts no
         // peers.
-        match shared.peers.get().filter(|_| scope == ServedHttpEndpoints::Rpc) {
+        match shared.peers.get().filter(|_| scope == HttpConnectionRole::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
                 return Ok(TlsHandshakeOutcome::Peer);
@@ -129,7 +129,7 @@ pub async fn accept_tls_connection(
             _ if !has_permit => return Err(ApiTlsHandshakeError::Full),
             _ => {}
         }
-        let _permit = shared.admission.acquire_handshake(address.ip()).await;
+        let _permit = shared.admission.acquire_handshake_permit(address.ip()).await;
         complete_handshake(hello, address, tls, scope)
             .await
             .map(|secured| TlsHandshakeOutcome::Client(Box::new(secured)))
@@ -148,9 +148,9 @@ async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &ClientListenerTlsConfig,
-    scope: ServedHttpEndpoints,
+    scope: HttpConnectionRole,
 ) -> Result<TlsConnection, ApiTlsHandshakeError> {
-    let joins = scope == ServedHttpEndpoints::Rpc && offers_alpn(&hello, ALPN_JOIN);
+    let joins = scope == HttpConnectionRole::Rpc && offers_alpn(&hello, ALPN_JOIN);
     let stream =
         hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
@@ -161,7 +161,7 @@ async fn complete_handshake(
     // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
-            ServedHttpEndpoints::Join
+            HttpConnectionRole::Join
         }
         _ => scope,
     };

@@ -5,7 +5,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpRemoteEndpoint, HttpVersion, ServedHttpEndpoints, serve_connection,
+    HttpConnection, HttpConnectionRole, HttpRemoteEndpoint, HttpVersion, serve_connection,
 };
 use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
@@ -116,7 +116,7 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
         }
     };
     let connection =
-        HttpConnection { shared: Arc::clone(shared), peer, role: ServedHttpEndpoints::Rpc, permit };
+        HttpConnection { shared: Arc::clone(shared), peer, role: HttpConnectionRole::Rpc, permit };
     shared.drain.spawn_connection(serve_connection(
         stream,
         HttpVersion::Http1,

@@ -14,10 +14,10 @@ use super::method_table::{
     SerializedJsonRpcResponse, WebSocketSubscriber, error_reply, login_ended_error,
 };
 use super::request_credentials::{
-    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+    CredentialExtractionResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
-use super::request_router::{authenticate, redirect_to_master};
+use super::request_router::{authenticate, redirect_if_master_required};
 use super::rpc_dispatch::{self, RequestContext};
 use super::service_trait::{
     AuthenticatedCaller, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
@@ -60,12 +60,13 @@ type WebSocketByteStream = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Handles the upgrade request and spawns the session's task.
 pub async fn handle_upgrade(connection: &Arc<HttpConnection>, parts: Parts) -> HttpResponse {
-    let UnverifiedCredentials::Login(credentials) =
+    let CredentialExtractionResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(&parts);
     };
-    if let Some(answer) = redirect_to_master(connection, &parts, RpcMethodPlacement::Master, "wss")
+    if let Some(answer) =
+        redirect_if_master_required(connection, &parts, RpcMethodPlacement::Master, "wss")
     {
         return answer;
     }
@@ -222,7 +223,7 @@ impl WebSocketSession {
     }
 
     async fn handle_message(self: Arc<Self>, body: Vec<u8>) {
-        let mut charge = self.connection.shared.admission.new_body_permit();
+        let mut charge = self.connection.shared.admission.new_body_memory_permit();
         let message = if charge.try_add(body.len()) {
             jsonrpc::parse_message(&body)
         } else {
@@ -264,7 +265,7 @@ impl WebSocketSession {
         let table = &self.connection.shared.table;
         match method {
             "subscribe" | "unsubscribe" => {
-                table.call_subscription(&self.subscriber, context, id, method, params).await
+                table.subscribe_or_unsubscribe(&self.subscriber, context, id, method, params).await
             }
             _ => Some(table.call(context, id, method, params).await),
         }

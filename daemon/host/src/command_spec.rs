@@ -10,7 +10,7 @@
 //! environment or a file.
 
 use super::CommandRunnerError;
-use super::sandbox::Sandbox;
+use super::sandbox::PluginSandboxSpec;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -61,7 +61,7 @@ pub struct CommandSpec {
     pub stdin_is_secret: bool,
     /// Whether processes that outlive the program are left running instead of being killed.
     pub leave_running: bool,
-    pub sandbox: Option<Sandbox>,
+    pub sandbox: Option<PluginSandboxSpec>,
 }
 
 impl CommandSpec {
@@ -176,7 +176,7 @@ pub(crate) struct LaunchSpec {
     #[serde(default)]
     pub open_files_max: Option<u64>,
     #[serde(default)]
-    pub sandbox: Option<Sandbox>,
+    pub sandbox: Option<PluginSandboxSpec>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -279,7 +279,7 @@ impl LocalCommandRunner {
         dir: CommandDir,
     ) -> Result<CommandState, CommandRunnerError> {
         self.run_blocking(move |inner| {
-            inner.retry_voiding_attempt(&dir);
+            inner.retry_voiding_orphaned_attempt(&dir);
             command_state::resolve_command_state(inner, &dir)
         })
         .await
@@ -482,7 +482,7 @@ impl LocalCommandRunnerInner {
     /// Marks a start attempt as void in the command's journal if a previous daemon process left it
     /// behind before a shim took it over. Does nothing unless the same journal write failed at
     /// startup.
-    fn retry_voiding_attempt(&self, dir: &CommandDir) {
+    fn retry_voiding_orphaned_attempt(&self, dir: &CommandDir) {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
         let mut orphans = self.lock_orphaned_attempts();

@@ -5,7 +5,7 @@
 //! never follows a symbolic link.
 
 use crate::command_spec::OsAccount;
-use crate::sandbox::Sandbox;
+use crate::sandbox::PluginSandboxSpec;
 use nix::unistd::getuid;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -44,7 +44,7 @@ pub fn remove_run_folder(path: &Path) -> io::Result<()> {
 }
 
 impl PluginRunFolder {
-    pub fn create(sandbox: &Sandbox, account: &OsAccount) -> io::Result<PluginRunFolder> {
+    pub fn create(sandbox: &PluginSandboxSpec, account: &OsAccount) -> io::Result<PluginRunFolder> {
         // Remove any old folder at this path. The path contains the job's id, and a cluster that
         // was restored from a backup may reuse ids.
         let _ = remove_run_folder(&sandbox.run_folder);

@@ -8,14 +8,14 @@ use crate::plugin_run_folder::PluginRunFolder;
 use crate::process_tree::ProcessTree;
 use crate::program_result::parse_result;
 use crate::resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
-use crate::sandbox::{Sandbox, is_landlock_available};
+use crate::sandbox::{PluginSandboxSpec, is_landlock_available};
 use std::io;
 use std::time::Instant;
 use tiebeamd_store::durable_file::replace_atomically;
 use zeroize::Zeroizing;
 
 pub(crate) struct PluginRunMonitor {
-    sandbox: Sandbox,
+    sandbox: PluginSandboxSpec,
     folder: PluginRunFolder,
     redactor: Redactor,
     pub measure_at: Instant,

@@ -3,7 +3,7 @@
 use crate::output_capture::Redactor;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use tiebeam_proto::plugin::{ProgramResult, RESULT_BYTES_MAX};
+use tiebeam_proto::plugin::{PluginResultFile, RESULT_BYTES_MAX};
 
 const KEYS: [&str; 4] = ["output", "error", "warnings", "merge"];
 /// Maximum nesting depth of a program's JSON result. The job's record adds a few levels around the
@@ -64,14 +64,15 @@ fn redact_value(redactor: &mut Redactor, value: Value) -> Value {
 
 /// Whether the value is nested at most `depth` levels deep and has no integer above `i64::MAX`,
 /// which XML-RPC cannot represent.
-fn fits_client_limits(value: &Value, depth: usize) -> bool {
+fn fits_depth_and_integer_limits(value: &Value, depth: usize) -> bool {
     match value {
         Value::Number(number) => number.is_i64() || number.is_f64(),
         Value::Array(items) => {
-            depth > 0 && items.iter().all(|item| fits_client_limits(item, depth - 1))
+            depth > 0 && items.iter().all(|item| fits_depth_and_integer_limits(item, depth - 1))
         }
         Value::Object(members) => {
-            depth > 0 && members.values().all(|member| fits_client_limits(member, depth - 1))
+            depth > 0
+                && members.values().all(|member| fits_depth_and_integer_limits(member, depth - 1))
         }
         _ => true,
     }
@@ -86,7 +87,7 @@ pub(crate) fn parse_result(
     bytes: &[u8],
     may_merge: bool,
     redactor: &mut Redactor,
-) -> Result<Option<ProgramResult>, String> {
+) -> Result<Option<PluginResultFile>, String> {
     if bytes.len() > RESULT_BYTES_MAX {
         return Err("its result has more than 64 KiB; print long texts instead".to_owned());
     }
@@ -100,12 +101,12 @@ pub(crate) fn parse_result(
         let key = tiebeam_proto::error::shown(&redact_text(redactor, key));
         return Err(format!("its result has the key {key:?}; there are {}", KEYS.join(", ")));
     }
-    if !fits_client_limits(&value, NESTING_MAX) {
+    if !fits_depth_and_integer_limits(&value, NESTING_MAX) {
         return Err(
             "its result is nested deeper than 32 levels, or has too large an integer".into()
         );
     }
-    let mut result = ProgramResult::deserialize(value).map_err(|_| {
+    let mut result = PluginResultFile::deserialize(value).map_err(|_| {
         "in its result, `error` must be a text, `warnings` a list of texts, and `merge` an object"
     })?;
     if result.merge.is_some() && !may_merge {

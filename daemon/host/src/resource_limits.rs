@@ -3,7 +3,7 @@
 //! The shim polls `/proc` instead of setting cgroup limits. Those would need the `DelegateSubgroup`
 //! option, which requires systemd 254.
 
-use crate::sandbox::Sandbox;
+use crate::sandbox::PluginSandboxSpec;
 use std::fs;
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ fn memory_kib(pid: i32, (file, names): MemorySource) -> Option<u64> {
 }
 
 /// Describes the limit that these processes exceed.
-pub(crate) fn describe_exceeded_limit(sandbox: &Sandbox, pids: &[i32]) -> Option<String> {
-    let Sandbox { processes, memory_mib, .. } = sandbox;
+pub(crate) fn describe_exceeded_limit(sandbox: &PluginSandboxSpec, pids: &[i32]) -> Option<String> {
+    let PluginSandboxSpec { processes, memory_mib, .. } = sandbox;
     if pids.len() as u64 > *processes {
         return Some(format!("it had {} processes, and `processes` is {processes}", pids.len()));
     }

@@ -60,7 +60,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Entry point of `tiebeamd exec-shim`: to be called from `main` before any thread or runtime is
 /// started. Reads its arguments from the process.
 pub fn shim_main() -> ExitCode {
-    let Some(arguments) = ShimArguments::parse(std::env::args_os().skip(2)) else {
+    let Some(arguments) = CommandSupervisorArguments::parse(std::env::args_os().skip(2)) else {
         let _ = writeln!(io::stderr(), "{SHIM_ARGUMENT} is started by the daemon only");
         return ExitCode::from(2);
     };
@@ -68,7 +68,7 @@ pub fn shim_main() -> ExitCode {
     let Some(nonce) = arguments.nonce else {
         return super::exec_program::exec_or_report_error(&dir);
     };
-    match CommandSupervisor::claim_and_start(&dir, &nonce) {
+    match CommandSupervisor::claim_attempt_and_start(&dir, &nonce) {
         Ok(Some(supervisor)) => supervisor.run(),
         Ok(None) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -79,15 +79,15 @@ pub fn shim_main() -> ExitCode {
     }
 }
 
-struct ShimArguments {
+struct CommandSupervisorArguments {
     folder: PathBuf,
     /// The nonce that identifies this attempt to start the command. `None` if this process is the
     /// shim's child, which executes the program.
     nonce: Option<String>,
 }
 
-impl ShimArguments {
-    fn parse(mut from: impl Iterator<Item = OsString>) -> Option<ShimArguments> {
+impl CommandSupervisorArguments {
+    fn parse(mut from: impl Iterator<Item = OsString>) -> Option<CommandSupervisorArguments> {
         let mut folder = None;
         let mut nonce = None;
         while let Some(name) = from.next() {
@@ -97,7 +97,7 @@ impl ShimArguments {
                 _ => return None,
             }
         }
-        Some(ShimArguments { folder: folder?, nonce })
+        Some(CommandSupervisorArguments { folder: folder?, nonce })
     }
 }
 
@@ -200,7 +200,7 @@ impl<'a> CommandSupervisor<'a> {
     /// Returns `None` if the command has already ended and the journal records that, because it was
     /// stopped early or could not start. On error the program did not run, and the attempt may be
     /// voided.
-    fn claim_and_start(
+    fn claim_attempt_and_start(
         dir: &'a CommandDir,
         nonce: &str,
     ) -> Result<Option<CommandSupervisor<'a>>, String> {

@@ -46,7 +46,7 @@ pub(super) fn start_command(
         stdin_is_secret: command.spec.stdin_is_secret,
         leave: command.spec.leave_running,
     };
-    let Some(nonce) = journal_start_intent(inner, &dir, command)? else {
+    let Some(nonce) = append_start_intent_to_journal(inner, &dir, command)? else {
         return Ok(());
     };
     crash_point("command.intent");
@@ -59,7 +59,7 @@ pub(super) fn start_command(
 
 /// Appends an `intent` line to the command's journal and returns the nonce that identifies this
 /// start attempt. Returns `None` if the command is already running or has ended.
-fn journal_start_intent(
+fn append_start_intent_to_journal(
     inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     command: &CommandStartRequest,

@@ -8,7 +8,7 @@
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config_tree::{self, SEALED, sealed_digest};
+use tiebeam_core::config_tree::{self, SEALED, sealed_secret_digest};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{
@@ -18,7 +18,7 @@ use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The write lock of a job that changes `path`.
-pub(crate) fn path_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
+pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
     vec![JobPathLock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
     // at submission, and the new schema may mark part of the value as secret.
     let may_await_schema = || {
         state.has_lock_conflict(&[JobPathLock::read("schemas")])
-            && state.has_lock_conflict(&path_write_lock(state, params))
+            && state.has_lock_conflict(&path_param_write_lock(state, params))
     };
     let secret = !secret_paths(&state.config, &path, value).is_empty() || may_await_schema();
     if secret { vec!["value"] } else { Vec::new() }
@@ -97,7 +97,7 @@ pub(crate) fn write_value_sealing_secrets(
     let config = run.config();
     let marked = secret_paths(&config, path, &value);
     let mut paths = marked.clone();
-    collect_commitment_paths(path, &value, &mut paths);
+    collect_secret_commitment_paths(path, &value, &mut paths);
     let mut sealed = Vec::new();
     for at in outermost_paths(paths) {
         if at != *path && at.covers(path) {
@@ -105,16 +105,18 @@ pub(crate) fn write_value_sealing_secrets(
         }
         let Some(given) = value_at(&value, path, &at) else { continue };
         let now = config.get(&at).map(|node| node.to_sealed_value());
-        let now = now.filter(|now| sealed_digest(now).is_some());
-        match (commitment_digest(&given), now) {
-            (Some(shown), Some(now)) if sealed_digest(&now) == Some(shown) => {
+        let now = now.filter(|now| sealed_secret_digest(now).is_some());
+        match (secret_commitment_digest(&given), now) {
+            (Some(shown), Some(now)) if sealed_secret_digest(&now) == Some(shown) => {
                 sealed.push((validate_secret_path(&at)?, Some(now), given));
             }
-            (Some(_), Some(_)) => return Err(wrong_commitment_error(&at)),
-            (Some(_), None) if marked.contains(&at) => return Err(wrong_commitment_error(&at)),
+            (Some(_), Some(_)) => return Err(secret_commitment_mismatch_error(&at)),
+            (Some(_), None) if marked.contains(&at) => {
+                return Err(secret_commitment_mismatch_error(&at));
+            }
             (Some(_), None) => {}
             (None, _) => {
-                config_validation::check_secret(&config, &at, &given)?;
+                config_validation::check_secret_against_schemas(&config, &at, &given)?;
                 sealed.push((validate_secret_path(&at)?, None, given));
             }
         }
@@ -133,7 +135,7 @@ pub(crate) fn write_value_sealing_secrets(
             // The caller may not read this secret, so create a revision even if the value is
             // unchanged. Otherwise a missing revision would reveal that the caller guessed the
             // secret.
-            None => run.replace_secret(&at, &given)?,
+            None => run.set_secret_even_if_unchanged(&at, &given)?,
         }
     }
     Ok(())
@@ -148,7 +150,7 @@ pub(crate) fn apply_patch(
     keep_nulls: bool,
 ) -> Result<(), JobError> {
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
-    let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
+    let object = patch.as_object().filter(|_| is_map && secret_commitment_digest(patch).is_none());
     let Some(object) = object else {
         let replacement =
             if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
@@ -182,7 +184,7 @@ fn validate_secret_path(path: &ConfigPath) -> Result<ConfigPath, JobError> {
         .map_err(|why| JobError::failed(format!("a secret cannot be stored at that path: {why}")))
 }
 
-fn wrong_commitment_error(path: &ConfigPath) -> JobError {
+fn secret_commitment_mismatch_error(path: &ConfigPath) -> JobError {
     JobError::failed(format!(
         "the value at {path} is the commitment of another secret: give the secret itself, or \
          leave it out"
@@ -191,18 +193,18 @@ fn wrong_commitment_error(path: &ConfigPath) -> JobError {
 
 /// Extracts the digest from a secret's commitment, `{"secret": "sha256:…"}`, which is the form that
 /// users see.
-pub(crate) fn commitment_digest(value: &Value) -> Option<&str> {
+pub(crate) fn secret_commitment_digest(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get("secret")?.as_str().filter(|text| text.starts_with("sha256:"))
 }
 
-fn collect_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec<ConfigPath>) {
-    if commitment_digest(value).is_some() {
+fn collect_secret_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec<ConfigPath>) {
+    if secret_commitment_digest(value).is_some() {
         out.push(at.clone());
     } else if let Some(object) = value.as_object() {
         object
             .iter()
-            .for_each(|(name, value)| collect_commitment_paths(&at.child(name), value, out));
+            .for_each(|(name, value)| collect_secret_commitment_paths(&at.child(name), value, out));
     }
 }
 
@@ -214,7 +216,7 @@ pub(crate) fn secret_paths(
 ) -> Vec<ConfigPath> {
     let mut paths = Vec::new();
     for (covered, schema) in config_validation::overlapping_schemas(config, path) {
-        let rebased = reroot_value(&covered, path, value);
+        let rebased = value_relative_to_path(&covered, path, value);
         config_validation::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
     }
     outermost_paths(paths)
@@ -230,7 +232,7 @@ pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
 /// Returns `value`, which is to be written at `path`, as seen from the path `covered`. If `covered`
 /// is an ancestor of `path`, the value is wrapped in maps. If it is a descendant, that part of the
 /// value is extracted.
-fn reroot_value(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
+fn value_relative_to_path(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);
     }

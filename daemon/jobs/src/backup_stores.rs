@@ -53,7 +53,7 @@ pub(crate) fn remote_volume_operation(
 
 /// Chooses a node to run pgBackRest on. It is an online node of any database, because such a node
 /// is likely to have pgBackRest installed. The master is the fallback.
-pub(crate) fn node_with_pgbackrest(run: &Run) -> u32 {
+pub(crate) fn choose_pgbackrest_node(run: &Run) -> u32 {
     let databases = database_config::databases(&run.state()).into_values();
     let mut nodes = databases.flat_map(|database| database.config.active);
     nodes.find(|node| is_online(run, *node)).unwrap_or(run.master_node_id())

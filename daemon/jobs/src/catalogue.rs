@@ -180,7 +180,7 @@ pub fn find_job(name: &str) -> Option<&'static Job> {
 }
 
 /// Finds a job, including the internal ones that no caller starts by name.
-pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
+pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
     use crate::firmware::{device_claim, device_repin};
     let unlisted = [
         &crate::users::user_init::USER_INIT,
@@ -223,7 +223,7 @@ pub fn definition_for_scheduled_job(
     let Some(admitted) = live.controls.as_ref().and_then(|controls| controls.plugin.as_ref())
     else {
         let gone = || JobError::Indeterminate("this version has no such job any more".to_owned());
-        return find_job_or_internal(name).ok_or_else(gone);
+        return find_public_or_internal_job(name).ok_or_else(gone);
     };
     let found = plugin_declarations::find_plugin_job(state.base_config_of(live), name);
     let is_admitted =

@@ -52,7 +52,7 @@ pub(crate) fn size_param(params: &Params, field: &str) -> Result<u64, RpcError> 
 }
 
 /// Checks the name of a new volume or database. Both become names of directories.
-pub(crate) fn check_new_name<'a>(
+pub(crate) fn check_volume_or_database_name<'a>(
     field: &str,
     name: &str,
     reserved: &[&str],
@@ -161,8 +161,12 @@ impl<'a> VolumeOperationClient<'a> {
         if !is_online(self.run, node) {
             return Err(self.decline(node, "the node is offline: start it, or leave it out"));
         }
-        let response =
-            self.run.world().databases().query_volume_on_node(node, self.request(operation)).await;
+        let response = self
+            .run
+            .environment()
+            .databases()
+            .query_volume_on_node(node, self.request(operation))
+            .await;
         let response = response.map_err(|why| self.decline(node, why))?;
         serde_json::from_value(response).map_err(|error| self.decline(node, error))
     }

@@ -38,7 +38,7 @@ impl<'a> DatabaseHandle<'a> {
     /// Returns the database's current configuration and the status of its instances. Fails if the
     /// database was deleted.
     pub(crate) async fn health(&self) -> Result<DatabaseHealth, JobError> {
-        let health = self.run.world().databases().health(self.name.clone()).await;
+        let health = self.run.environment().databases().health(self.name.clone()).await;
         let health = health.filter(|health| health.database.config.id == self.id);
         health.ok_or_else(|| JobError::Conflict(format!("{} was deleted meanwhile", self.name)))
     }
@@ -56,12 +56,12 @@ impl<'a> DatabaseHandle<'a> {
     ) -> Result<(), JobError> {
         let name = self.name.clone();
         let proposal = DatabaseStepProposal { name, id: self.id.clone(), epoch, step };
-        self.run.world().databases().propose_failover_step(proposal).await
+        self.run.environment().databases().propose_failover_step(proposal).await
     }
 
     /// The database's problems, or else the role of each instance.
     pub(crate) fn describe_health(&self, health: &DatabaseHealth) -> String {
-        let state = self.run.world().latest_state();
+        let state = self.run.environment().latest_state();
         let problems = health.problems(&state);
         if problems.is_empty() {
             let nodes = Vec::from_iter(health.instances.keys().copied());
@@ -116,7 +116,7 @@ pub(crate) fn ensure_desired_run_state(
 }
 
 /// Whether the database takes writes. Fails if another job has stopped it.
-pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
+pub(crate) fn database_accepts_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
     // Ignore a primary's status that predates the current configuration. That primary may still be
     // about to stop because of an earlier `db_stop`.
@@ -124,9 +124,10 @@ pub(crate) fn takes_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
     Ok(is_current && health.run_state() == DatabaseRunState::Running)
 }
 
-/// Like [`takes_writes`], but a primary that is read-only for lack of disk space counts too.
+/// Like [`database_accepts_writes`], but a primary that is read-only for lack of disk space counts
+/// too.
 pub(crate) fn has_serving_primary(health: &DatabaseHealth) -> Result<bool, JobError> {
-    Ok(takes_writes(health)? || health.is_primary_disk_full())
+    Ok(database_accepts_writes(health)? || health.is_primary_disk_full())
 }
 
 /// Turns `Declined` into `Failed`, for an error that occurs after the job has changed something.

@@ -127,7 +127,7 @@ impl PostgresRestartRequest {
 
     /// Runs the switchover and memoizes the new primary, so that a rerun of the job does not repeat
     /// it. Fails unless the preferred standby becomes the primary.
-    pub(crate) async fn switch_to_preferred(
+    pub(crate) async fn switch_over_to_preferred_standby(
         self,
         database: &DatabaseHandle<'_>,
     ) -> Result<(), JobError> {
@@ -142,7 +142,7 @@ impl PostgresRestartRequest {
 }
 
 /// The reason why a database would take no writes while `node` is down, even after a switchover.
-fn write_outage_reason(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
+fn reason_writes_would_stop(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
     let database = &health.database;
     let state = database.failover.as_ref()?;
     if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
@@ -178,7 +178,7 @@ pub(crate) struct NodeDatabaseEvacuation<'a> {
 
 impl NodeDatabaseEvacuation<'_> {
     fn affected_database_handles(&self) -> Vec<DatabaseHandle<'_>> {
-        let state = self.run.world().latest_state();
+        let state = self.run.environment().latest_state();
         // Skip all databases until the cluster's feature level supports switchovers. A node with an
         // older version could not read a switchover's raft log entry.
         if state.feature_level < feature_level::DATABASE_CHANGES {
@@ -208,7 +208,7 @@ impl NodeDatabaseEvacuation<'_> {
         if !self.stops_instances && !stays_primary {
             return None;
         }
-        write_outage_reason(health, self.node, &self.run.state().node_name(self.node))
+        reason_writes_would_stop(health, self.node, &self.run.state().node_name(self.node))
     }
 
     /// Declines the job if this database would take no writes while the node is down, or only warns
@@ -264,7 +264,7 @@ impl NodeDatabaseEvacuation<'_> {
     /// Checks that all databases stay writable, and then switches each primary on this node over to
     /// a standby. Standbys on the nodes in `next` are the last choice, because the job takes those
     /// nodes down next.
-    pub(crate) async fn move_primaries_away(&self, next: &[u32]) -> Result<(), JobError> {
+    pub(crate) async fn switch_over_primaries(&self, next: &[u32]) -> Result<(), JobError> {
         let names = self.check_all_stay_writable().await?;
         let is_forced = self.remedy.is_none();
         for database in

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseStepProposal;
-use tiebeam_core::device_action::DeviceCommandFlags;
+use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
@@ -26,7 +26,7 @@ use tiebeam_databases::volume_node_requests::VolumeNodeRequest;
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
-use tiebeam_proto::plugin::{PluginManifest, ProgramResult};
+use tiebeam_proto::plugin::{PluginManifest, PluginResultFile};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -85,7 +85,7 @@ pub struct CommandRequest {
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
     #[serde(skip)]
-    pub terms: DeviceCommandFlags,
+    pub terms: DeviceCommandStopAndPermitFlags,
 }
 
 /// A request to run a plug-in's program once. The executing node adds its own name and the
@@ -110,7 +110,7 @@ pub struct PluginCommand {
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct TemplateRolloutStepRequest {
     pub name: String,
-    pub step: tiebeam_proto::rollout::RolloutStep,
+    pub step: tiebeam_proto::rollout::TemplateRolloutStep,
     pub force: bool,
 }
 
@@ -263,7 +263,7 @@ pub struct WrittenSupportArchive {
 
 /// A running job's interface to the outside: its own commands, recorded values and child jobs, and
 /// the other services.
-pub trait World: Send + Sync {
+pub trait JobEnvironment: Send + Sync {
     /// Wall clock and cluster time.
     fn clock(&self) -> &dyn JobClock;
     /// Hashing, encryption and certificates.
@@ -290,15 +290,16 @@ pub trait World: Send + Sync {
     fn command_program_result(
         &self,
         key: &str,
-    ) -> BoxFuture<'static, Result<ProgramResult, JobError>>;
+    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>>;
     /// The running job's own entry in the latest replicated state. Returns `None` for a short job,
     /// which is submitted and finished in a single raft log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
-    /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
+    /// Tries once to take another lock. Check [`JobEnvironment::own_job`] to see whether it
+    /// succeeded.
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
     /// Returns the key of a command that an earlier execution of the job function started, but that
     /// the current execution has not requested. `asked` holds the requested keys.
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String>;
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
@@ -357,7 +358,7 @@ pub trait SecretsAccess: Send + Sync {
     /// Encrypts a secret value that will be stored at the given config path.
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
     /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
-    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool;
+    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce;
     /// Returns the plaintext of the secret whose hash `derive` returns. A job needs the plaintext
@@ -436,7 +437,7 @@ pub trait ClusterAccess: Send + Sync {
     /// The error of the master's last attempt at a background task. If `kind` is "held", the task
     /// returns the device named `subject` to service. If `kind` is "feed", the task delivers the
     /// notification feed named `subject`.
-    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
+    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
     /// slow the cluster.
     fn is_caught_up(&self, node: u32) -> bool;

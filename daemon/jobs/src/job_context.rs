@@ -1,7 +1,7 @@
 //! The context of a job function: its parameters, a transaction on the configuration, and the
-//! [`World`].
+//! [`JobEnvironment`].
 
-use crate::environment_traits::{ChildJobRequest, CommandRequest, World};
+use crate::environment_traits::{ChildJobRequest, CommandRequest, JobEnvironment};
 use crate::environment_traits::{
     ClusterAccess, HistoryAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
 };
@@ -16,7 +16,7 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::raft_proposal::{DerivedSecretRef, JobPlan, PlannedStateWrite};
+use tiebeam_core::raft_proposal::{DerivedSecretRef, JobReadsWritesAndOutput, PlannedStateWrite};
 use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, find_irreversible_effect};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
@@ -35,16 +35,21 @@ struct RunInner {
     draft: Mutex<ConfigTransaction>,
     /// The keys of the commands that this run has requested.
     requested: Mutex<BTreeSet<String>>,
-    world: Arc<dyn World>,
+    environment: Arc<dyn JobEnvironment>,
 }
 
 impl Run {
     /// Creates the context for a job that `caller` submitted. The job reads from the replicated
     /// state `base`.
-    pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
+    pub fn new(
+        caller: String,
+        params: Params,
+        base: Arc<State>,
+        environment: Arc<dyn JobEnvironment>,
+    ) -> Run {
         let draft = Mutex::new(ConfigTransaction::new(base));
         let requested = Mutex::default();
-        Run { shared: Arc::new(RunInner { caller, params, draft, requested, world }) }
+        Run { shared: Arc::new(RunInner { caller, params, draft, requested, environment }) }
     }
 
     fn lock_config_draft(&self) -> MutexGuard<'_, ConfigTransaction> {
@@ -64,7 +69,7 @@ impl Run {
     pub fn caller_and_time(&self) -> CallingUserAndTime<'_> {
         CallingUserAndTime {
             user: self.caller(),
-            now: self.world().clock().now_for_expiry_checks(),
+            now: self.environment().clock().now_for_expiry_checks(),
         }
     }
 
@@ -73,7 +78,7 @@ impl Run {
         JobVisibilityScope::new(
             &self.state(),
             self.caller(),
-            self.world().history().account_first_job_sequence(self.caller()),
+            self.environment().history().account_first_job_sequence(self.caller()),
         )
     }
 
@@ -82,54 +87,55 @@ impl Run {
         self,
         function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
-        let world = self.shared.world.clone();
-        world.history().read_history(Box::new(move |history| function(&self, history)))
+        let environment = self.shared.environment.clone();
+        environment.history().read_history(Box::new(move |history| function(&self, history)))
     }
 
     /// Whether this is a dry run of an act, which is a job that acts on nodes or devices.
     pub fn is_action_dry_run(&self) -> bool {
-        self.world().own_job().is_some_and(|job| job.record.is_preview())
+        self.environment().own_job().is_some_and(|job| job.record.is_preview())
     }
 
     /// The job's id. The id is empty for a short job, which is submitted and finished in a single
     /// raft log entry.
     pub fn job_id(&self) -> String {
-        self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
+        self.environment().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
     }
 
     /// The error with which the job ends, if it is cancelled or past its deadline.
     pub fn stop_reason(&self) -> Option<JobError> {
         JobError::from_cancel_or_deadline(
-            &*self.world().own_job()?,
-            self.world().clock().cluster_time_us(),
+            &*self.environment().own_job()?,
+            self.environment().clock().cluster_time_us(),
         )
     }
 
     /// Reports that `done` of `count` items are finished.
     pub fn report_progress(&self, done: usize, count: usize, text: &str) {
-        self.world().report_progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), text);
+        self.environment()
+            .report_progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), text);
     }
 
     /// Waits for one more lock, which the job then holds until its end.
     pub async fn acquire_lock(&self, lock: JobPathLock) -> Result<(), JobError> {
-        while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
+        while self.environment().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
             self.ensure_not_stopped()?;
             match self
-                .world()
+                .environment()
                 .latest_state()
                 .locks_held
                 .conflicts_with_any(std::slice::from_ref(&lock))
             {
-                true => self.world().clock().sleep(50).await,
-                false => self.world().try_acquire_lock(lock.clone()).await?,
+                true => self.environment().clock().sleep(50).await,
+                false => self.environment().try_acquire_lock(lock.clone()).await?,
             }
         }
         Ok(())
     }
 
     /// Runs a child job. If the child does not succeed, the parent job is declined.
-    pub async fn run_required_child(&self, child: ChildJobRequest) -> Result<(), JobError> {
-        let record = self.world().run_child(child).await?;
+    pub async fn run_child_job_or_decline(&self, child: ChildJobRequest) -> Result<(), JobError> {
+        let record = self.environment().run_child(child).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
         (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)
     }
@@ -171,33 +177,33 @@ impl Run {
     }
 
     /// The interface to everything outside the job.
-    pub fn world(&self) -> &dyn World {
-        &*self.shared.world
+    pub fn environment(&self) -> &dyn JobEnvironment {
+        &*self.shared.environment
     }
 
     /// Wall clock and cluster time.
     pub fn clock(&self) -> &dyn JobClock {
-        self.world().clock()
+        self.environment().clock()
     }
 
     /// Hashing, encryption and certificates.
     pub fn secrets(&self) -> &dyn SecretsAccess {
-        self.world().secrets()
+        self.environment().secrets()
     }
 
     /// Access to archived jobs and old config revisions.
     pub fn history(&self) -> &dyn HistoryAccess {
-        self.world().history()
+        self.environment().history()
     }
 
     /// Access to the cluster's nodes and their status, as seen from the master.
     pub fn cluster(&self) -> &dyn ClusterAccess {
-        self.world().cluster()
+        self.environment().cluster()
     }
 
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
     pub fn probe_and_image_access(&self) -> &dyn ProbeAndImageStoreAccess {
-        self.world().devices()
+        self.environment().devices()
     }
 
     /// The id of the master, which is the node that runs the job function.
@@ -259,19 +265,24 @@ impl Run {
     pub fn set_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
-            config_tree::sealed_ciphertext(stored)
-                .is_some_and(|text| self.world().secrets().ciphertext_matches_value(text, value))
+            config_tree::sealed_ciphertext(stored).is_some_and(|text| {
+                self.environment().secrets().is_current_ciphertext_of(text, value)
+            })
         };
         if let Some(stored) = stored.filter(is_same) {
             self.last_change_revision(path);
             return self.set_config(path, stored);
         }
-        self.replace_secret(path, value)
+        self.set_secret_even_if_unchanged(path, value)
     }
 
     /// Like [`Run::set_secret`], but creates a revision even if the value is unchanged.
-    pub fn replace_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
-        let sealed = self.world().secrets().seal(path, value)?;
+    pub fn set_secret_even_if_unchanged(
+        &self,
+        path: &ConfigPath,
+        value: &Value,
+    ) -> Result<(), JobError> {
+        let sealed = self.environment().secrets().seal(path, value)?;
         self.set_config(path, config_tree::encode_sealed_secret(&sealed.text, &sealed.digest))
     }
 
@@ -310,7 +321,7 @@ impl Run {
 
     /// Works like `derive_output_secret`, but the caller receives the secret inside a longer
     /// string, such as a token. `form` is that string, with `{}` in place of the secret.
-    pub fn derive_templated_secret(
+    pub fn derive_formatted_output_secret(
         &self,
         field: &str,
         purpose: &str,
@@ -327,7 +338,7 @@ impl Run {
         subject: &str,
         form: Option<String>,
     ) -> String {
-        let derived = self.world().secrets().derive(purpose, subject);
+        let derived = self.environment().secrets().derive(purpose, subject);
         self.lock_config_draft().add_derived_secret(DerivedSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
@@ -344,7 +355,7 @@ impl Run {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         self.lock_requested_command_keys().insert(request.key.clone());
-        self.shared.world.run_command(request)
+        self.shared.environment.run_command(request)
     }
 
     /// Returns the value that an earlier execution of this job stored under `key`. If there is
@@ -354,11 +365,11 @@ impl Run {
         key: &str,
         decide: impl Future<Output = Result<T, JobError>>,
     ) -> Result<T, JobError> {
-        let value = match self.world().recorded_value(key) {
+        let value = match self.environment().recorded_value(key) {
             Some(value) => value,
             None => {
                 let value = json!(decide.await?);
-                self.world().record_value(key, value).await?
+                self.environment().record_value(key, value).await?
             }
         };
         let unreadable = |_| JobError::Failed(format!("what is recorded as {key} cannot be read"));
@@ -368,8 +379,12 @@ impl Run {
     /// Checks that this execution of the job function requested every command that its earlier
     /// executions started. A missing command means that the job's code has changed between
     /// executions, so the result would not describe what ran on the nodes.
-    fn check_commands_replayed(&self) -> Result<(), JobError> {
-        match self.shared.world.find_unreplayed_command(&self.lock_requested_command_keys()) {
+    fn check_all_commands_replayed(&self) -> Result<(), JobError> {
+        match self
+            .shared
+            .environment
+            .find_command_missed_by_replay(&self.lock_requested_command_keys())
+        {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
                 "the job's code changed: it does not ask any more for {key}, which was recorded"
@@ -379,10 +394,14 @@ impl Run {
 
     /// Converts the job's pending changes and its result into a `Plan` that can be committed. With
     /// `dry_run`, the plan contains the diff but no writes.
-    pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> JobPlan {
+    pub fn into_plan(
+        self,
+        result: Result<Value, JobError>,
+        dry_run: bool,
+    ) -> JobReadsWritesAndOutput {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {
-            Outcome::Ok | Outcome::Failed => self.check_commands_replayed().and(result),
+            Outcome::Ok | Outcome::Failed => self.check_all_commands_replayed().and(result),
             _ => result,
         };
         let draft = self.lock_config_draft().take();
@@ -393,10 +412,13 @@ impl Run {
         match validated {
             Err(error) => {
                 let output = error.partial_output().cloned().map(Arc::new);
-                JobPlan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
+                JobReadsWritesAndOutput {
+                    output,
+                    ..draft.into_failed_plan(error.outcome(), error.to_string())
+                }
             }
             Ok(output) if dry_run && self.is_action_dry_run() && !output.is_null() => {
-                JobPlan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
+                JobReadsWritesAndOutput { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
             }
             Ok(_) if dry_run => dry_run_plan(&draft),
             Ok(output) => draft.into_ok_plan((!output.is_null()).then_some(output)),
@@ -404,7 +426,7 @@ impl Run {
     }
 }
 
-fn dry_run_plan(draft: &ConfigTransaction) -> JobPlan {
+fn dry_run_plan(draft: &ConfigTransaction) -> JobReadsWritesAndOutput {
     let changes = draft.changes();
     let mut plan = json!({
         "base_revision": draft.base_state().revision,
@@ -423,5 +445,11 @@ fn dry_run_plan(draft: &ConfigTransaction) -> JobPlan {
     {
         plan[IRREVERSIBLE_KEY] = json!(what);
     }
-    JobPlan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
+    JobReadsWritesAndOutput {
+        writes: Vec::new(),
+        member: None,
+        derived: Vec::new(),
+        dry_run: Some(plan),
+        ..done
+    }
 }

@@ -6,17 +6,21 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_targets::JobTargets;
-use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_core::saved_plans::PlanFingerprint;
 use tiebeam_proto::Kind;
 
 /// Runs the job, and returns its outcome and the changes that it would make.
-pub async fn run_job_to_plan(job: &Job, run: Run, dry_run: bool) -> JobPlan {
+pub async fn run_job_and_build_commit_plan(
+    job: &Job,
+    run: Run,
+    dry_run: bool,
+) -> JobReadsWritesAndOutput {
     let saves_targets = dry_run
         && job.declaration.kind == Kind::Act
         && run.state().feature_level >= feature_level::CHANGE_CONTROL;
     if !saves_targets {
-        let result = match check_planned_targets(job, &run) {
+        let result = match check_targets_match_dry_run(job, &run) {
             Ok(()) => call_job_function(job, &run, dry_run).await,
             Err(error) => Err(error),
         };
@@ -53,8 +57,8 @@ fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
 /// Only acts (jobs that act on nodes or devices) are checked. The check is skipped once the job has
 /// started a command or memoized a value, because the outcome `conflict` promises that nothing was
 /// done.
-fn check_planned_targets(job: &Job, run: &Run) -> Result<(), JobError> {
-    let Some(live) = run.world().own_job() else { return Ok(()) };
+fn check_targets_match_dry_run(job: &Job, run: &Run) -> Result<(), JobError> {
+    let Some(live) = run.environment().own_job() else { return Ok(()) };
     let has_begun = !live.commands.is_empty() || !live.recorded.is_empty();
     let plan = live.plan_to_apply().filter(|_| job.declaration.kind == Kind::Act && !has_begun);
     let Some(plan) = plan else { return Ok(()) };

@@ -19,7 +19,7 @@ const DEVICE_ACTIONS: [&str; 3] = ["device_power", "device_reboot", "device_run"
 
 /// The things that a job acted on, changed or tried to change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobSubject {
+pub struct JobAffectedResources {
     /// The names of devices.
     pub devices: Vec<String>,
     /// The affected paths in the configuration or in a bucket. Changes to device entries are listed
@@ -32,17 +32,17 @@ pub struct JobSubject {
     name_param: Option<String>,
 }
 
-impl JobSubject {
-    pub fn from_record(record: &JobRecord) -> JobSubject {
+impl JobAffectedResources {
+    pub fn from_record(record: &JobRecord) -> JobAffectedResources {
         let text_param = |name: &str| Some(record.parameters.get(name)?.as_str()?.to_owned());
         let selectors = device_selectors(record);
-        let mut devices = recorded_devices(record);
+        let mut devices = devices_touched_by_job(record);
         if devices.is_empty() {
             devices = selectors.as_deref().map(plain_device_names).unwrap_or_default();
         }
         let host_list = hostlist::compress_names(devices.iter().map(String::as_str));
         let commands = record.commands.iter().filter(|command| command.name != "config_change");
-        JobSubject {
+        JobAffectedResources {
             devices: devices.into_iter().take(DEVICES_MAX).collect(),
             paths: changed_paths(record, text_param("path")),
             database: text_param("db_name"),
@@ -93,7 +93,7 @@ fn plain_device_names(selectors: &str) -> BTreeSet<String> {
 }
 
 /// The devices that the job locked, changed or reported on.
-fn recorded_devices(record: &JobRecord) -> BTreeSet<String> {
+fn devices_touched_by_job(record: &JobRecord) -> BTreeSet<String> {
     let locked = record.scheduling.locks.iter().filter_map(|lock| {
         lock.strip_prefix("write acts/").or_else(|| lock.strip_prefix("write firmware/devices/"))
     });
@@ -130,7 +130,7 @@ fn changed_devices(change: &Change) -> Vec<String> {
 fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> {
     let narrow = |change: &Change| match &path_param {
         Some(path) if path.starts_with(&format!("{}/", change.path)) => path.clone(),
-        _ => only_entry_of_section(change).unwrap_or_else(|| change.path.clone()),
+        _ => sole_section_entry_path(change).unwrap_or_else(|| change.path.clone()),
     };
     let changes = record.change.iter().filter(|change| changed_devices(change).is_empty());
     let paths = Vec::from_iter(changes.take(PATHS_MAX).map(narrow));
@@ -140,7 +140,7 @@ fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> 
 /// Returns the entry's path if the change sets a top-level config section to a single entry. Adding
 /// a section's first entry creates the section, so that change is recorded under the section's
 /// path.
-fn only_entry_of_section(change: &Change) -> Option<String> {
+fn sole_section_entry_path(change: &Change) -> Option<String> {
     let entries = change.value.as_ref().filter(|_| !change.path.contains('/'))?.as_object()?;
     let name = entries.keys().next().filter(|_| entries.len() == 1)?;
     Some(tiebeam_core::config_path::path(&[&change.path, name]).as_str().to_owned())
@@ -155,7 +155,7 @@ pub fn is_firmware_plan(record: &JobRecord) -> bool {
 
 /// Whether the cluster ran this job to track other work, such as the hold on a machine during its
 /// update. A failed job is never mere bookkeeping.
-pub fn is_bookkeeping(record: &JobRecord) -> bool {
+pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
     let is_hold = ["device_claim", "device_return"].contains(&&*record.name);
     let is_backup_time = |change: &Change| change.path.ends_with("/backup_end_s");
     let notes_backup = &*record.name == "db_set" && record.change.iter().all(is_backup_time);
@@ -166,7 +166,7 @@ pub fn is_bookkeeping(record: &JobRecord) -> bool {
 
 /// Adds `target`, `devices`, `planned` and `bookkeeping` to a job's row in a list, if they apply.
 pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
-    let subject = JobSubject::from_record(record);
+    let subject = JobAffectedResources::from_record(record);
     if let Some(target) = subject.describe() {
         if subject.device_text.is_some() {
             row["devices"] = json!(target);
@@ -176,7 +176,7 @@ pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
     if is_firmware_plan(record) {
         row["planned"] = json!(true);
     }
-    if is_bookkeeping(record) {
+    if is_bookkeeping_job(record) {
         row["bookkeeping"] = json!(true);
     }
 }
@@ -191,7 +191,7 @@ pub fn short_error(record: &JobRecord) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn subject(name: &str, parameters: Value, more: Value) -> JobSubject {
+    fn subject(name: &str, parameters: Value, more: Value) -> JobAffectedResources {
         let scheduling =
             json!({"base_revision": 1, "locks": [], "master": 11, "term": 1, "waited_us": 0});
         let record = json!({
@@ -200,7 +200,7 @@ mod tests {
             "scheduling": scheduling, "stages": {}, "user": "alice",
         });
         let record = tiebeam_core::config_tree::merge_patch(Some(record), &more);
-        JobSubject::from_record(&serde_json::from_value(record).unwrap())
+        JobAffectedResources::from_record(&serde_json::from_value(record).unwrap())
     }
 
     #[test]

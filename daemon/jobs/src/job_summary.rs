@@ -23,7 +23,7 @@ pub(crate) fn describe_changes(changes: &[Change]) -> String {
 
 /// Narrows an addition to the value that the user set, by descending through maps that have a
 /// single entry. The history records an addition at the topmost config path that it created.
-fn innermost_addition(change: &Change) -> Change {
+fn narrow_addition_to_leaf(change: &Change) -> Change {
     let mut change = change.clone();
     while let (ChangeOp::Add, Some(Value::Object(map))) = (change.op, &change.value)
         && let [(name, value)] = Vec::from_iter(map)[..]
@@ -36,7 +36,7 @@ fn innermost_addition(change: &Change) -> Change {
 }
 
 fn describe_change(change: &Change) -> String {
-    let change = &innermost_addition(change);
+    let change = &narrow_addition_to_leaf(change);
     let is_scalar = |value: &Value| !value.is_object() && !value.is_array();
     if change.old.iter().chain(&change.value).all(is_scalar) {
         return rows::change(change);

@@ -3,9 +3,9 @@
 //!
 //! A job is a static [`Job`]. It consists of a declaration (the only source of help, schema,
 //! rights, locks and secrets) and one async function that receives only a [`Run`]. Job
-//! functions access files, clocks and the network only through the [`environment_traits::World`].
-//! To add a job, write its file and list it in [`JOBS`]. The tests of this crate check everything
-//! else.
+//! functions access files, clocks and the network only through the
+//! [`environment_traits::JobEnvironment`]. To add a job, write its file and list it in [`JOBS`].
+//! The tests of this crate check everything else.
 //!
 //! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many
 //! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
@@ -50,17 +50,17 @@ mod users;
 
 pub use catalogue::{
     JOBS, available_jobs, declared_rights, definition_for_scheduled_job, find_available_job,
-    find_job, find_job_or_internal, rights_with_permit_scope,
+    find_job, find_public_or_internal_job, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
-pub use environment_traits::{CommandRequest, World};
+pub use environment_traits::{CommandRequest, JobEnvironment};
 pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};
-pub use job_execution::run_job_to_plan;
+pub use job_execution::run_job_and_build_commit_plan;
 pub use users::api_tokens::job_creates_credentials;
 pub use users::user_init::USER_INIT;
 

@@ -171,7 +171,7 @@ pub(crate) async fn run_in_batches(
             break;
         }
         let percent = ends.len() * 100 / nodes.len().max(1);
-        run.world().report_progress(
+        run.environment().report_progress(
             u8::try_from(percent).unwrap_or(100),
             &batch_progress_text(run, batch),
         );
@@ -191,7 +191,7 @@ fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
     if offline.is_empty() {
         return named;
     }
-    format!("{named}; {} offline and waited for", node_selector::format_nodes_with_verb(&offline))
+    format!("{named}; {} offline and waited for", node_selector::format_nodes_is_or_are(&offline))
 }
 
 fn merge_node_results(ends: &[(u32, JobResultOnNode)], not_run: &[u32]) -> Result<Value, JobError> {

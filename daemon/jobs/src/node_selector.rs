@@ -61,8 +61,8 @@ pub(crate) fn job_targets_from_nodes(
 }
 
 /// Resolves the nodes that a job acts on from the parameter `nodes`. Leaves out suspended nodes, as
-/// [`select_active_nodes`] does.
-pub(crate) fn active_node_targets(
+/// [`select_unsuspended_nodes`] does.
+pub(crate) fn unsuspended_node_targets(
     state: &State,
     _: CallingUserAndTime<'_>,
     params: &Params,
@@ -74,7 +74,7 @@ pub(crate) fn active_node_targets(
 
 /// Resolves node selectors against `state`. Returns `None` if they select all nodes or cannot be
 /// resolved.
-pub(crate) fn resolve_node_subset(state: &State, wanted: &Value) -> Option<Vec<u32>> {
+pub(crate) fn resolve_nodes_unless_all(state: &State, wanted: &Value) -> Option<Vec<u32>> {
     let members = node_entries_from_state(state);
     resolve_selectors(&members, wanted).ok().filter(|chosen| chosen.len() < members.len())
 }
@@ -109,7 +109,7 @@ pub(crate) fn selects_single_node(wanted: Option<&Value>) -> bool {
 
 /// Returns the nodes that the parameter `field` selects, except suspended ones. Warns about the
 /// nodes that it skips.
-pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
+pub(crate) fn select_unsuspended_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
     without_suspended(run, nodes_from_param(run, field)?)
 }
 
@@ -118,13 +118,13 @@ pub(crate) fn without_suspended(run: &Run, nodes: Vec<u32>) -> Result<Vec<u32>, 
     let (suspended, active): (Vec<u32>, Vec<u32>) =
         nodes.into_iter().partition(|node| is_suspended(run, *node));
     if active.is_empty() {
-        let text = format!("{} suspended and runs no commands", format_nodes_with_verb(&suspended));
+        let text = format!("{} suspended and runs no commands", format_nodes_is_or_are(&suspended));
         return Err(JobError::Failed(text));
     }
     if !suspended.is_empty() {
         run.warn(format!(
             "skipped: {} suspended and runs no commands",
-            format_nodes_with_verb(&suspended)
+            format_nodes_is_or_are(&suspended)
         ));
     }
     Ok(active)
@@ -159,7 +159,7 @@ pub(crate) fn format_nodes(nodes: &[u32]) -> String {
 }
 
 /// Formats nodes with a verb: `node 11 is` or `nodes 11, 12 are each`.
-pub(crate) fn format_nodes_with_verb(nodes: &[u32]) -> String {
+pub(crate) fn format_nodes_is_or_are(nodes: &[u32]) -> String {
     let verb = if nodes.len() == 1 { "is" } else { "are each" };
     format!("{} {verb}", format_nodes(nodes))
 }

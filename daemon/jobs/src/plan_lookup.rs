@@ -24,7 +24,7 @@ pub fn find_plan(history: &dyn HistoryAccess, id: &str) -> Option<Arc<JobRecord>
 /// Returns the parameters in a plan's job record that control how the plan is applied, such as
 /// `batch`. Only a dry run with `unseen: true` (plan and apply in one call) has such parameters,
 /// because a call that only creates a plan rejects them.
-pub fn firmware_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
+pub fn firmware_plan_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
     record.parameters.iter().filter(|(name, _)| FIRMWARE_APPLY_PARAMS.contains(&name.as_str()))
 }
 

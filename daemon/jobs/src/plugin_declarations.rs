@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
-use tiebeam_core::plugins::{self, InstalledPluginJob, PluginEntry, PluginVersion};
+use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginNameVersionDigest};
 use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
@@ -53,7 +53,7 @@ fn build_param_declaration(param: &'static PluginParam) -> Param {
 fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     let spec = &job.spec;
     let mut params = Vec::from_iter(spec.params.iter().map(build_param_declaration).chain([NODES]));
-    if !spec.runs_once() {
+    if !spec.runs_on_single_node() {
         params.extend([node_batches::BATCH, node_batches::STOP_AFTER_FAILURES]);
     }
     let groups = JobDeclaration::READ.groups.iter().copied();
@@ -89,9 +89,9 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     Job { declaration, run: |_| Box::pin(async { Err(JobError::failed("it has no function")) }) }
 }
 
-fn build_job_definitions(name: &str, entry: PluginEntry) -> &'static [Job] {
-    let PluginEntry { version, sha256, bytes, jobs, .. } = entry;
-    let plugin = PluginVersion { name: name.to_owned(), version, sha256 };
+fn build_job_definitions(name: &str, entry: InstalledPlugin) -> &'static [Job] {
+    let InstalledPlugin { version, sha256, bytes, jobs, .. } = entry;
+    let plugin = PluginNameVersionDigest { name: name.to_owned(), version, sha256 };
     let declare = |(name, spec)| {
         let job = InstalledPluginJob { plugin: plugin.clone(), archive_bytes: bytes, name, spec };
         build_job_definition(Box::leak(Box::new(job)))
@@ -134,7 +134,7 @@ pub(crate) fn warn_if_plugin_feeds_template<'a>(
 /// Looks up a job in a specific version of a plug-in. Finds any version that this daemon process
 /// has loaded, even one that is no longer installed.
 pub(crate) fn find_job_by_plugin_version(
-    version: &PluginVersion,
+    version: &PluginNameVersionDigest,
     name: &str,
 ) -> Option<&'static Job> {
     let known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);

@@ -15,7 +15,7 @@ use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
 use tiebeam_proto::Outcome;
-use tiebeam_proto::plugin::{PluginJobKind, ProgramResult};
+use tiebeam_proto::plugin::{PluginJobKind, PluginResultFile};
 
 /// Returns the nodes that both the plug-in's job declaration and the parameter `nodes` select.
 /// Suspended nodes are included.
@@ -86,13 +86,13 @@ async fn run_on_node(
     run: Run,
     request: CommandRequest,
     node: u32,
-) -> (JobResultOnNode, Option<ProgramResult>) {
+) -> (JobResultOnNode, Option<PluginResultFile>) {
     let key = format!("run-n{node}");
     let timeout_s = request.timeout_s;
     let ended = run.run_command(CommandRequest { key: key.clone(), node, ..request }).await;
     let mut end = JobResultOnNode::from_result(&ended);
     let Ok(record) = ended else { return (end, None) };
-    let mut written = match run.world().command_program_result(&key).await {
+    let mut written = match run.environment().command_program_result(&key).await {
         Ok(written) => written,
         Err(why) => return (end.into_failure(why.to_string()), None),
     };
@@ -118,7 +118,11 @@ async fn run_on_node(
 /// Applies the merge patch that the plug-in's program returned to `app/PLUGIN`. Fails if the patch
 /// puts a secret at a path that no schema marks as secret, because the value would be stored in
 /// plaintext.
-fn merge_into_config(run: &Run, plugin: &str, written: ProgramResult) -> Result<(), JobError> {
+fn apply_plugin_config_patch(
+    run: &Run,
+    plugin: &str,
+    written: PluginResultFile,
+) -> Result<(), JobError> {
     let Some(patch) = written.merge.filter(|patch| !patch.is_empty()) else { return Ok(()) };
     let patch = Value::Object(patch);
     refuse_sealed_secret_key(&patch)?;
@@ -143,7 +147,7 @@ async fn run_on_first_online_node(
     let first_online = async {
         let nodes = node_selector::without_suspended(run, selected_plugin_nodes(run, job)?)?;
         let is_online = |node: &&u32| run.cluster().node_state(**node) == MemberLiveness::Online;
-        let offline = || format!("{} offline", node_selector::format_nodes_with_verb(&nodes));
+        let offline = || format!("{} offline", node_selector::format_nodes_is_or_are(&nodes));
         nodes.iter().find(is_online).copied().ok_or_else(|| JobError::NotRun(offline()))
     };
     let node = run.memoize_across_reruns("node", first_online).await?;
@@ -153,7 +157,7 @@ async fn run_on_first_online_node(
         let text = format!("node {node}: {}", end.error);
         return Err(JobError::Partly { outcome: end.outcome, text, output });
     }
-    merge_into_config(run, &job.plugin.name, written.unwrap_or_default())?;
+    apply_plugin_config_patch(run, &job.plugin.name, written.unwrap_or_default())?;
     Ok(output)
 }
 
@@ -163,7 +167,7 @@ pub(crate) async fn run_plugin_job(
     dry_run: bool,
 ) -> Result<Value, JobError> {
     let request = build_request(run, job, dry_run)?;
-    if job.spec.runs_once() {
+    if job.spec.runs_on_single_node() {
         return run_on_first_online_node(run, job, request).await;
     }
     let nodes = node_selector::without_suspended(run, selected_plugin_nodes(run, job)?)?;

@@ -1,22 +1,24 @@
 //! Job tests. Each runs admission, planning and apply against its own `State`, with a scripted
-//! world. This file checks the properties that all jobs share, and the submodules test individual
-//! jobs.
+//! environment. This file checks the properties that all jobs share, and the submodules test
+//! individual jobs.
 
 mod cluster;
 mod commands;
 mod config;
 mod devices;
+mod environment;
 mod members;
 mod rollback;
 mod undo;
 mod users;
-mod world;
 
 use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, ParamType};
+use tiebeam_core::job_declaration::{
+    JobDeclaration, JobExecutionMode, JobParamRedaction, ParamType,
+};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all_jobs() -> Vec<&'static Job> {
@@ -68,7 +70,7 @@ fn every_declaration_is_complete() {
             );
         }
         assert!(
-            d.kind != Kind::Act || d.execution == ExecutionMode::Long,
+            d.kind != Kind::Act || d.execution == JobExecutionMode::Long,
             "{}: acts in one entry",
             d.name
         );
@@ -145,14 +147,18 @@ fn every_job_is_deterministic() {
             let example = Value::Object(example);
             let user = if name == "user_init" { "alice" } else { "root" };
             let first = cluster.plan(user, job, example.clone(), false);
-            let asked = cluster.world.take_requests();
+            let asked = cluster.environment.take_requests();
             let second = cluster.plan(user, job, example.clone(), false);
-            assert_eq!(cluster.world.take_requests(), asked, "{name} asks for other commands");
+            assert_eq!(
+                cluster.environment.take_requests(),
+                asked,
+                "{name} asks for other commands"
+            );
             assert_eq!(second, first, "{name}");
             let bad = first.outcome != Outcome::Ok;
             assert_eq!(first.error.is_some(), bad, "{name} says nothing of its end");
             assert!(job.declaration.kind != Kind::Read || first.writes.is_empty(), "{name} writes");
-            if job.declaration.execution == ExecutionMode::Once {
+            if job.declaration.execution == JobExecutionMode::Once {
                 assert!(asked.is_empty(), "{name} runs commands on the one-entry path");
                 let dry = cluster.plan(user, job, example, true);
                 assert!(dry.writes.is_empty() && dry.derived.is_empty(), "{name}");
@@ -166,12 +172,12 @@ fn every_job_is_deterministic() {
 #[test]
 fn no_job_succeeds_if_one_of_its_commands_does_not() {
     let mut cases = 0;
-    for job in JOBS.iter().filter(|job| job.declaration.execution == ExecutionMode::Long) {
+    for job in JOBS.iter().filter(|job| job.declaration.execution == JobExecutionMode::Long) {
         for example in examples(job).into_iter().map(Value::Object) {
             let name = job.declaration.name;
             let cluster = Cluster::with_sample_data();
             let baseline = cluster.plan("root", job, example.clone(), false);
-            for request in cluster.world.take_requests() {
+            for request in cluster.environment.take_requests() {
                 for (result, outcome) in [
                     ("failed", Outcome::Failed),
                     ("timeout", Outcome::Failed),
@@ -181,7 +187,7 @@ fn no_job_succeeds_if_one_of_its_commands_does_not() {
                 ] {
                     let cluster = Cluster::with_sample_data();
                     let ended = command_record(&request.key, request.node, result, "");
-                    cluster.world.script(&request.key, Ok(ended));
+                    cluster.environment.script(&request.key, Ok(ended));
                     let plan = cluster.plan("root", job, example.clone(), false);
                     assert_eq!(plan.outcome, outcome, "{name} when {} is {result}", request.key);
                     let text = plan.error.unwrap_or_default();

@@ -70,7 +70,7 @@ pub(crate) fn create_initial_data_directory(
         password_literal(options),
         options.database
     );
-    directory.build_staged_data(&options.job, |new| {
+    directory.build_staged_data_directory(&options.job, |new| {
         initdb(programs, new)?;
         let mut server = single_user_command(programs, new, options)?;
         let ran = run_checked_for_stdout(server.arg("postgres"), &statements);

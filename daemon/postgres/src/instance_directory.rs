@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_rules::PostgresDataMetadata;
+use tiebeam_databases::agent_rules::PostgresAgentDurableState;
 use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 use tiebeamd_store::durable_file;
 
@@ -122,7 +122,7 @@ impl PostgresInstanceDirectory {
 
     /// Calls `build` to create a data directory at a temporary path, and renames it to the job's
     /// staging directory (the seed). If `build` fails, the temporary directory is removed.
-    pub(crate) fn build_staged_data<T>(
+    pub(crate) fn build_staged_data_directory<T>(
         &self,
         job: &str,
         build: impl FnOnce(&Path) -> Result<T, String>,
@@ -142,18 +142,21 @@ impl PostgresInstanceDirectory {
 
     /// Reads `instance.json`. A missing file gives the default metadata, with which the agent
     /// treats any existing data as unrelated to the current database.
-    pub(crate) fn read_metadata(&self) -> Result<PostgresDataMetadata, String> {
+    pub(crate) fn read_metadata(&self) -> Result<PostgresAgentDurableState, String> {
         let path = self.root.join(METADATA);
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(format_path_error("read", &path)),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                Ok(PostgresDataMetadata::default())
+                Ok(PostgresAgentDurableState::default())
             }
             Err(error) => Err(format_path_error("read", &path)(error)),
         }
     }
 
-    pub(crate) fn write_metadata(&self, metadata: &PostgresDataMetadata) -> Result<(), String> {
+    pub(crate) fn write_metadata(
+        &self,
+        metadata: &PostgresAgentDurableState,
+    ) -> Result<(), String> {
         let path = self.root.join(METADATA);
         let bytes = serde_json::to_vec(metadata).map_err(format_path_error("encode", &path))?;
         durable_file::replace_atomically(&path, &bytes, 0o600)
@@ -166,7 +169,7 @@ impl PostgresInstanceDirectory {
         durable_file::sync_folder(&self.root).map_err(format_path_error("sync", &self.root))
     }
 
-    pub(crate) fn set_data_aside(&self) -> Result<(), String> {
+    pub(crate) fn rename_data_dir_as_obsolete(&self) -> Result<(), String> {
         if !self.data.exists() {
             return Ok(());
         }

@@ -23,7 +23,8 @@ use std::path::{Path, PathBuf};
 use tiebeam_databases::backup_requests::BackupStoreOperation;
 use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::volume_node_requests::{
-    AdminPasswordChange, DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
+    DatabaseNodeResources, DatabaseOwnerPasswordChange, NOT_INSTALLED, VolumeNodeRequest,
+    VolumeOperation,
 };
 use tiebeamd_store::durable_file;
 
@@ -229,14 +230,14 @@ fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {
     Ok(())
 }
 
-fn inspect_node(input: &PostgresHelperInput, disk: &Path, ports: &[u16]) -> DatabaseNodeInspection {
+fn inspect_node(input: &PostgresHelperInput, disk: &Path, ports: &[u16]) -> DatabaseNodeResources {
     let directory = disk.join(&input.request.volume);
     let entries = fs::read_dir(&directory).ok().map(|entries| {
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     });
     let measured = if entries.is_some() { directory.as_path() } else { disk };
     let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
-    DatabaseNodeInspection {
+    DatabaseNodeResources {
         versions: installed_versions(&input.settings).into_keys().collect(),
         free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
         memory_bytes: physical_memory_bytes(),
@@ -249,7 +250,7 @@ fn inspect_node(input: &PostgresHelperInput, disk: &Path, ports: &[u16]) -> Data
 fn set_admin_password(
     programs: &PostgresPrograms,
     disk: &Path,
-    change: &AdminPasswordChange,
+    change: &DatabaseOwnerPasswordChange,
 ) -> Result<(), String> {
     // The commit waits for a standby, so that a failover cannot bring the old password back.
     let statements = format!(

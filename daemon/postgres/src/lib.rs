@@ -32,7 +32,7 @@ mod wal_archiver;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
-use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::backup_requests::BackupRepositoryConnection;
 use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 
 /// The first argument of `tiebeamd` that selects this program.
@@ -49,7 +49,7 @@ pub struct PostgresHelperInput {
     pub request: VolumeNodeRequest,
     /// The backup store (remote volume) to use, if the request needs one.
     #[serde(default)]
-    pub store: Option<BackupStore>,
+    pub store: Option<BackupRepositoryConnection>,
 }
 
 /// Returns a closure that describes a failed operation on a path.

@@ -59,7 +59,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
             return Err("the primary was not shut down cleanly: run db_start, then db_stop".into());
         }
         let job = &self.options.seed.job;
-        directory.build_staged_data(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
+        directory.build_staged_data_directory(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
     }
 
     /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.

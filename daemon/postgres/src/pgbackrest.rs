@@ -8,7 +8,7 @@ use crate::programs::{command_with_clean_env, find_pgbackrest, run_and_capture};
 use crate::psql_session::SESSION_OPTIONS;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::backup_requests::BackupRepositoryConnection;
 use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 
 /// The directory in a remote volume that holds all archives.
@@ -21,7 +21,10 @@ const ERROR_CHARS_MAX: usize = 400;
 pub(crate) type PgBackRestOptions = Vec<(&'static str, String)>;
 
 /// The options for a store. `private` is a directory for locks and [`CA_FILE`].
-pub(crate) fn repository_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
+pub(crate) fn repository_options(
+    store: &BackupRepositoryConnection,
+    private: &Path,
+) -> PgBackRestOptions {
     let fixed = [
         ("compress-type", "zst"),
         ("io-timeout", "30"),
@@ -45,7 +48,7 @@ pub(crate) fn repository_options(store: &BackupStore, private: &Path) -> PgBackR
     options
 }
 
-fn s3_options(store: &BackupStore, private: &Path) -> PgBackRestOptions {
+fn s3_options(store: &BackupRepositoryConnection, private: &Path) -> PgBackRestOptions {
     let address = store.url.trim_start_matches("https://").trim_end_matches('/');
     let (style, endpoint, bucket) = match address.split_once('/') {
         Some((endpoint, bucket)) => ("path", endpoint, bucket),
@@ -104,7 +107,7 @@ pub(crate) struct PgBackRest {
 impl PgBackRest {
     pub(crate) fn new(
         settings: &DatabaseNodeSettings,
-        store: &BackupStore,
+        store: &BackupRepositoryConnection,
     ) -> Result<PgBackRest, String> {
         let program = find_pgbackrest(settings)?;
         let private =

@@ -134,10 +134,10 @@ pub(crate) fn local_psql_command(
     sockets: &Path,
     port: u16,
 ) -> Command {
-    local_psql_of_kind(programs, sockets, port, PsqlSessionKind::Replication)
+    psql_command_for_session_kind(programs, sockets, port, PsqlSessionKind::Replication)
 }
 
-fn local_psql_of_kind(
+fn psql_command_for_session_kind(
     programs: &PostgresPrograms,
     sockets: &Path,
     port: u16,
@@ -176,7 +176,7 @@ impl PsqlSession {
         kind: PsqlSessionKind,
     ) -> std::io::Result<PsqlSession> {
         let (reader, writer) = std::io::pipe()?;
-        let mut command = local_psql_of_kind(programs, sockets, port, kind);
+        let mut command = psql_command_for_session_kind(programs, sockets, port, kind);
         command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
         let child = command.spawn()?;
         let (sender, responses) = sync_channel(1);

@@ -23,7 +23,7 @@ pub(crate) fn restore_to_staging(
     pgbackrest: &PgBackRest,
     options: &RestoreOptions,
 ) -> Result<DatabaseRestoreResult, String> {
-    directory.build_staged_data(&options.seed.job, |new| {
+    directory.build_staged_data_directory(&options.seed.job, |new| {
         let mut restore = pgbackrest.stanza_command("restore", &options.archive);
         restore.arg(format!("--pg1-path={}", new.display()));
         // Retry only once. pgBackRest waits 15 s before its second retry, and no retry can repair a

@@ -3,7 +3,7 @@
 //! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
 
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::wal_archiver::WalArchiveMode;
+use crate::wal_archiver::WalSegmentArchiveAction;
 use crate::{control_file, format_path_error};
 use std::collections::BTreeMap;
 use std::fs;
@@ -131,7 +131,7 @@ pub(crate) fn write_config(
     directory: &PostgresInstanceDirectory,
     input: &PostgresAgentInput,
     settings: &ReplicationSettings,
-    archive_mode: &WalArchiveMode,
+    archive_mode: &WalSegmentArchiveAction,
 ) -> Result<bool, String> {
     write_password_file(directory, input)?;
     let path = |name: &str| directory.root.join(name).to_string_lossy().into_owned();

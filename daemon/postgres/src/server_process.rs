@@ -31,11 +31,11 @@ pub(crate) struct PostmasterProcess {
     child: Option<Child>,
 }
 
-fn belongs_to_server(pid: u32, data: &Path) -> bool {
-    is_program_in_directory(pid, "postgres", data)
+fn is_postgres_pid_of_data_dir(pid: u32, data: &Path) -> bool {
+    process_matches_name_and_cwd(pid, "postgres", data)
 }
 
-fn is_program_in_directory(pid: u32, program: &str, data: &Path) -> bool {
+fn process_matches_name_and_cwd(pid: u32, program: &str, data: &Path) -> bool {
     let is_in_data = |cwd: PathBuf| {
         let cwd = cwd.to_string_lossy();
         Path::new(cwd.trim_end_matches(" (deleted)")) == data
@@ -67,7 +67,7 @@ impl PostmasterProcess {
     pub(crate) fn running_pid(&mut self) -> Option<u32> {
         let is_running = match &mut self.child {
             Some(child) => matches!(child.try_wait(), Ok(None)),
-            None => self.pid.is_some_and(|pid| belongs_to_server(pid, &self.data)),
+            None => self.pid.is_some_and(|pid| is_postgres_pid_of_data_dir(pid, &self.data)),
         };
         self.pid = self.pid.filter(|_| is_running);
         self.pid
@@ -87,11 +87,11 @@ impl PostmasterProcess {
     fn find_pids_by_program(&self, program: &str) -> Vec<u32> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| is_program_in_directory(*pid, program, &self.data)).collect()
+        pids.filter(|pid| process_matches_name_and_cwd(*pid, program, &self.data)).collect()
     }
 
     /// A number that changes when the startup process moves on to another WAL segment.
-    pub(crate) fn replay_segment_hash(&self) -> u64 {
+    pub(crate) fn replay_progress_fingerprint(&self) -> u64 {
         let pid = self.pid.unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         let children = children.unwrap_or_default();
@@ -160,7 +160,7 @@ impl PostmasterProcess {
         input: &PostgresAgentInput,
         control: &PostgresControlFile,
     ) -> Result<(), String> {
-        timeline_files::remove_history_without_wal(&self.data)?;
+        timeline_files::remove_orphan_timeline_history(&self.data)?;
         // Remove stale lock files. If the process id in them belongs to a zombie or was reused,
         // PostgreSQL would assume that a server is still running.
         let socket_lock = directory.sockets.join(format!(".s.PGSQL.{}.lock", input.port));

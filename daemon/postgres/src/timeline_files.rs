@@ -6,19 +6,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A WAL segment or a history file.
-struct WalTimelineFile {
+struct WalSegmentOrHistoryFile {
     path: PathBuf,
     timeline: u32,
     is_history: bool,
 }
 
-fn list_timeline_files(data: &Path) -> Vec<WalTimelineFile> {
+fn list_timeline_files(data: &Path) -> Vec<WalSegmentOrHistoryFile> {
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
         let (timeline, rest) = name.split_at_checked(8)?;
         let is_history = rest == ".history";
         let timeline = u32::from_str_radix(timeline, 16).ok()?;
-        (is_history || rest.len() == 16).then(|| WalTimelineFile {
+        (is_history || rest.len() == 16).then(|| WalSegmentOrHistoryFile {
             path: entry.path(),
             timeline,
             is_history,
@@ -27,7 +27,7 @@ fn list_timeline_files(data: &Path) -> Vec<WalTimelineFile> {
     fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
-pub(crate) fn has_history_above(data: &Path, timeline: u32) -> bool {
+pub(crate) fn has_newer_timeline_history(data: &Path, timeline: u32) -> bool {
     list_timeline_files(data).iter().any(|file| file.is_history && file.timeline > timeline)
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn remove_timelines_above(data: &Path, timeline: u32) -> Result<(), S
 /// Removes the history files of timelines that are newer than every local WAL segment. PostgreSQL
 /// would choose the newest one as its recovery target, and refuse to start if its data is not in
 /// that timeline's history.
-pub(crate) fn remove_history_without_wal(data: &Path) -> Result<(), String> {
+pub(crate) fn remove_orphan_timeline_history(data: &Path) -> Result<(), String> {
     let segments = list_timeline_files(data).into_iter().filter(|file| !file.is_history);
     match segments.map(|file| file.timeline).max() {
         Some(newest) => remove_timelines_above(data, newest),

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::PostgresAgentInput;
-use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::backup_requests::BackupRepositoryConnection;
 use tiebeam_databases::wal_archive::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
 
 const CONFIG_FILE: &str = "pgbackrest.conf";
@@ -30,23 +30,23 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// PostgreSQL's handling of a finished WAL segment.
 #[derive(Clone, PartialEq)]
-pub(crate) enum WalArchiveMode {
+pub(crate) enum WalSegmentArchiveAction {
     /// The segment is not archived, because the database has no archive.
     Discard,
     /// The segment is kept, because this instance may not write to the archive now.
     Keep,
-    Send(String, BackupStore),
+    Send(String, BackupRepositoryConnection),
 }
 
-impl WalArchiveMode {
-    pub(crate) fn for_input(input: &PostgresAgentInput) -> WalArchiveMode {
+impl WalSegmentArchiveAction {
+    pub(crate) fn for_input(input: &PostgresAgentInput) -> WalSegmentArchiveAction {
         let state = &input.spec.failover;
         match input.archive.clone() {
-            None => WalArchiveMode::Discard,
+            None => WalSegmentArchiveAction::Discard,
             Some((name, store)) if state.writable && state.primary == Some(input.spec.node) => {
-                WalArchiveMode::Send(name, store)
+                WalSegmentArchiveAction::Send(name, store)
             }
-            Some(_) => WalArchiveMode::Keep,
+            Some(_) => WalSegmentArchiveAction::Keep,
         }
     }
 
@@ -57,9 +57,11 @@ impl WalArchiveMode {
         input: &PostgresAgentInput,
     ) -> Result<String, String> {
         let config = directory.root.join(CONFIG_FILE);
-        let WalArchiveMode::Send(archive, store) = self else {
+        let WalSegmentArchiveAction::Send(archive, store) = self else {
             let _ = fs::remove_file(config);
-            return Ok(if *self == WalArchiveMode::Discard { "true" } else { "" }.to_owned());
+            return Ok(
+                if *self == WalSegmentArchiveAction::Discard { "true" } else { "" }.to_owned()
+            );
         };
         if let Some(authority) = &store.authority {
             replace_if_different(&directory.root.join(CA_FILE), authority)?;

@@ -11,11 +11,11 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::device_state::{self, DeviceState};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
 use tiebeam_devices::site_program::SiteProgramCheckResult;
@@ -39,17 +39,18 @@ pub struct DeviceChecker<'a> {
     /// The probe request that the checks belong to.
     pub context: &'a DevicePollContext,
     /// The device to check.
-    pub target: &'a ProbeTarget,
+    pub target: &'a DeviceConnectionTarget,
     /// The checks that were asked for.
-    pub checks: &'a [DeviceCheck],
+    pub checks: &'a [DeviceCheckKind],
 }
 
 impl DeviceChecker<'_> {
     /// Runs all checks concurrently.
     pub async fn run_checks(&self) -> DeviceCheckReport {
-        let readings = join_all(self.checks.iter().map(|check| self.run_check_with_details(check)));
+        let readings =
+            join_all(self.checks.iter().map(|check| self.run_builtin_or_program_check(check)));
         let state = async {
-            if self.checks.contains(&DeviceCheck::State) {
+            if self.checks.contains(&DeviceCheckKind::State) {
                 Some(self.determine_state().await)
             } else {
                 None
@@ -76,7 +77,7 @@ impl DeviceChecker<'_> {
                 report.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
                 report
                     .cells
-                    .insert(DeviceCheck::State, Err(crate::poll_context::deadline_failure()));
+                    .insert(DeviceCheckKind::State, Err(crate::poll_context::deadline_failure()));
             }
             None => {}
         }
@@ -86,43 +87,46 @@ impl DeviceChecker<'_> {
     /// Determines the device's state. The remaining checks are skipped as soon as a check proves
     /// that the device is up.
     async fn determine_state(&self) -> Option<DeviceState> {
-        let ports: Vec<DeviceCheck> =
-            self.target.ports.iter().copied().map(DeviceCheck::Port).collect();
+        let ports: Vec<DeviceCheckKind> =
+            self.target.ports.iter().copied().map(DeviceCheckKind::Port).collect();
         let (proofs, hints) = match self.target.ssh {
-            Some(_) => (vec![DeviceCheck::Ssh], [ports, vec![DeviceCheck::Echo]].concat()),
-            None => (ports, vec![DeviceCheck::Echo]),
+            Some(_) => (vec![DeviceCheckKind::Ssh], [ports, vec![DeviceCheckKind::Echo]].concat()),
+            None => (ports, vec![DeviceCheckKind::Echo]),
         };
         let proofs = join_all(proofs.iter().map(|check| self.run_check(check))).await;
         if proofs.iter().any(Result::is_ok) {
             return Some(DeviceState::Up);
         }
         let hints = join_all(hints.iter().map(|check| self.run_check(check)));
-        let (hints, power) = tokio::join!(hints, self.run_check(&DeviceCheck::Power));
-        device_state::derive_state(&[proofs, hints].concat(), &power)
+        let (hints, power) = tokio::join!(hints, self.run_check(&DeviceCheckKind::Power));
+        device_state::derive_not_up_device_state(&[proofs, hints].concat(), &power)
     }
 
-    async fn run_check_with_details(&self, check: &DeviceCheck) -> SiteProgramCheckResult {
-        let DeviceCheck::Program(name) = check else {
+    async fn run_builtin_or_program_check(
+        &self,
+        check: &DeviceCheckKind,
+    ) -> SiteProgramCheckResult {
+        let DeviceCheckKind::Program(name) = check else {
             return (self.run_check(check).await, Map::new());
         };
         let reading = self.context.with_deadline(self.run_check_program(name).boxed()).await;
         reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
     }
 
-    async fn run_check(&self, check: &DeviceCheck) -> DeviceCheckResult {
-        let ProbeTarget { address, bmc, ssh, .. } = self.target;
+    async fn run_check(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
+        let DeviceConnectionTarget { address, bmc, ssh, .. } = self.target;
         // Box the futures, so that thousands of queued polls use little memory.
         let probe = match (check, bmc) {
-            (DeviceCheck::Echo, _) => {
+            (DeviceCheckKind::Echo, _) => {
                 self.run_cached(&CELLS, json!(check), ping::ping(&address.host)).boxed()
             }
-            (DeviceCheck::Port(port), _) => self
+            (DeviceCheckKind::Port(port), _) => self
                 .run_cached(&CELLS, json!(check), net::probe_tcp_port(&address.host, *port))
                 .boxed(),
-            (DeviceCheck::Bmc, Some(bmc)) => {
+            (DeviceCheckKind::Bmc, Some(bmc)) => {
                 self.run_cached(&CELLS, json!(check), bmc::check_reachable(bmc)).boxed()
             }
-            (DeviceCheck::Power | DeviceCheck::Health, Some(_)) => {
+            (DeviceCheckKind::Power | DeviceCheckKind::Health, Some(_)) => {
                 self.check_via_bmc(check).boxed()
             }
             _ if check.uses_ssh() && ssh.is_some() => self.check_via_ssh(check).boxed(),
@@ -146,13 +150,13 @@ impl DeviceChecker<'_> {
         async move { cache.get_or_compute(&key, self.context.fresh, compute).await }
     }
 
-    async fn check_via_bmc(&self, check: &DeviceCheck) -> DeviceCheckResult {
+    async fn check_via_bmc(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
         let status =
             bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
         let report = self.run_cached(&BMCS, Value::Null, status).await?;
         let BmcSystem { power, health, .. } = report.systems.into_iter().next().unwrap_or_default();
         match (check, health.as_deref()) {
-            (DeviceCheck::Power, _) => power.map(Value::from).ok_or_else(|| {
+            (DeviceCheckKind::Power, _) => power.map(Value::from).ok_or_else(|| {
                 DeviceCheckFailureKind::Failed.into_failure("the BMC names no power state")
             }),
             (_, None) => Ok(Value::Null),
@@ -163,15 +167,15 @@ impl DeviceChecker<'_> {
         }
     }
 
-    async fn check_via_ssh(&self, check: &DeviceCheck) -> DeviceCheckResult {
-        let mut wanted = vec![&DeviceCheck::Ssh];
+    async fn check_via_ssh(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
+        let mut wanted = vec![&DeviceCheckKind::Ssh];
         wanted.extend(
-            self.checks.iter().filter(|check| check.uses_ssh() && **check != DeviceCheck::Ssh),
+            self.checks.iter().filter(|check| check.uses_ssh() && **check != DeviceCheckKind::Ssh),
         );
         let login = facts::collect_facts(self.target, &self.context.survey.logins, &wanted);
         match self.run_cached(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
-            Err(failure) if *check == DeviceCheck::Ssh => Err(failure),
+            Err(failure) if *check == DeviceCheckKind::Ssh => Err(failure),
             Err(failure) => {
                 Err(DeviceCheckFailure { fault: DeviceCheckFailureKind::Skipped, ..failure })
             }

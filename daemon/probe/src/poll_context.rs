@@ -1,6 +1,6 @@
 //! The parameters and the deadline that all checks of one probe request share.
 
-use crate::result_cache::ProbeCacheFreshness;
+use crate::result_cache::ProbeCacheAgeLimit;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
@@ -12,7 +12,7 @@ pub struct DevicePollContext {
     pub survey: DevicePollRequest,
     /// For each site program, this node's permission to execute it, or the reason for the denial.
     pub grants: BTreeMap<String, Result<SiteProgramExecPermission, String>>,
-    pub fresh: ProbeCacheFreshness,
+    pub fresh: ProbeCacheAgeLimit,
 }
 
 /// The failure reported for a check that did not finish before the probe request's deadline.

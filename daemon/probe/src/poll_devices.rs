@@ -3,14 +3,14 @@
 use crate::bmc::{self, BmcOperation};
 use crate::device_checker::{self, DeviceChecker};
 use crate::poll_context::DevicePollContext;
-use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
+use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollProbeMessage, DevicePollResult, DeviceProbeKind,
 };
@@ -23,7 +23,7 @@ pub async fn run_probe_request(
     DevicePollProbeMessage { mut survey, grants, .. }: DevicePollProbeMessage,
 ) -> DevicePollResult {
     let mut targets = std::mem::take(&mut survey.targets);
-    let fresh = ProbeCacheFreshness {
+    let fresh = ProbeCacheAgeLimit {
         began: Instant::now(),
         max_age: Duration::from_secs(survey.max_age_s),
     };
@@ -40,7 +40,7 @@ pub async fn run_probe_request(
     // then come first in the next request.
     targets
         .sort_by_cached_key(|(target, _)| device_checker::state_last_determined_at(&target.name));
-    let start = |(target, checks): (ProbeTarget, Vec<DeviceCheck>)| {
+    let start = |(target, checks): (DeviceConnectionTarget, Vec<DeviceCheckKind>)| {
         let scope = scope.clone();
         (
             target.name.clone(),
@@ -61,8 +61,8 @@ pub async fn run_probe_request(
 impl DevicePollContext {
     async fn probe_device(
         &self,
-        target: &ProbeTarget,
-        checks: &[DeviceCheck],
+        target: &DeviceConnectionTarget,
+        checks: &[DeviceCheckKind],
     ) -> DeviceCheckReport {
         match &self.survey.question {
             DeviceProbeKind::Checks | DeviceProbeKind::Slurm => {
@@ -95,7 +95,7 @@ impl DevicePollContext {
     /// Queries the BMC. The check `bmc` in the report says whether the session itself succeeded.
     async fn query_bmc(
         &self,
-        target: &ProbeTarget,
+        target: &DeviceConnectionTarget,
         operation: BmcOperation<'_>,
     ) -> DeviceCheckReport {
         if target.bmc.is_none() {
@@ -104,12 +104,12 @@ impl DevicePollContext {
         let report =
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
         let cells =
-            [(DeviceCheck::Bmc, report.clone().and(check_result::ok_check_result()))].into();
+            [(DeviceCheckKind::Bmc, report.clone().and(check_result::ok_check_result()))].into();
         let bmc::BmcOperationReport { pins, systems, firmware, .. } = report.unwrap_or_default();
         DeviceCheckReport { cells, pins, systems, firmware, ..DeviceCheckReport::default() }
     }
 
-    async fn fetch_keys_to_pin(&self, target: &ProbeTarget) -> DeviceCheckReport {
+    async fn fetch_keys_to_pin(&self, target: &DeviceConnectionTarget) -> DeviceCheckReport {
         let host_key = async {
             target.ssh.as_ref()?;
             Some(self.with_deadline(ssh::fetch_host_key(target)).await)
@@ -118,14 +118,16 @@ impl DevicePollContext {
             tokio::join!(self.query_bmc(target, BmcOperation::Trust), host_key);
         if let Some(host_key) = host_key {
             finding.pins.ssh = host_key.clone().ok();
-            finding.cells.insert(DeviceCheck::Ssh, host_key.and(check_result::ok_check_result()));
+            finding
+                .cells
+                .insert(DeviceCheckKind::Ssh, host_key.and(check_result::ok_check_result()));
         }
         finding
     }
 
     async fn discover_bmc_credential(
         &self,
-        target: &ProbeTarget,
+        target: &DeviceConnectionTarget,
         credentials: &[String],
     ) -> DeviceCheckReport {
         let mut target = target.clone();

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const ENTRIES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct ProbeCacheFreshness {
+pub struct ProbeCacheAgeLimit {
     /// The time at which the probe request started.
     pub began: Instant,
     /// The maximum age of a cached result. With zero, even a check that is already running is not
@@ -45,7 +45,7 @@ impl<T: Clone> ProbeResultCache<T> {
     pub async fn get_or_compute(
         &self,
         key: &str,
-        fresh: ProbeCacheFreshness,
+        fresh: ProbeCacheAgeLimit,
         compute: impl Future<Output = T>,
     ) -> T {
         let slot = self.reuse_or_create_slot(Sha256::digest(key).into(), fresh);
@@ -59,7 +59,7 @@ impl<T: Clone> ProbeResultCache<T> {
     fn reuse_or_create_slot(
         &self,
         key: [u8; 32],
-        ProbeCacheFreshness { began, max_age }: ProbeCacheFreshness,
+        ProbeCacheAgeLimit { began, max_age }: ProbeCacheAgeLimit,
     ) -> Arc<ProbeResultCacheSlot<T>> {
         let mut slots = lock_ignoring_poison(&self.0);
         let is_fresh = |slot: &&Arc<ProbeResultCacheSlot<T>>| match max_age.is_zero() {
@@ -87,7 +87,7 @@ mod tests {
     async fn a_result_is_reused_while_it_is_fresh() {
         let memo = ProbeResultCache::new();
         let hour = Duration::from_secs(3600);
-        let later = |max_age| ProbeCacheFreshness { began: Instant::now() + hour, max_age };
+        let later = |max_age| ProbeCacheAgeLimit { began: Instant::now() + hour, max_age };
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 1 }).await, 1);
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 2 }).await, 1);
         assert_eq!(memo.get_or_compute("b", later(2 * hour), async { 3 }).await, 3);

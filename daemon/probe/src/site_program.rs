@@ -6,7 +6,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
 use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 
@@ -19,7 +19,7 @@ pub fn timeout_failure(program: &SiteProgram) -> DeviceCheckFailure {
 /// Runs a program for one device. An error means that the program did not start.
 pub async fn run_site_program(
     (program, grant): (&SiteProgram, &SiteProgramExecPermission),
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {
@@ -31,7 +31,7 @@ pub async fn run_site_program(
     if argv
         .iter()
         .zip(&program.argv)
-        .any(|(word, own)| tiebeam_proto::placeholders::injects_option(own, word))
+        .any(|(word, own)| tiebeam_proto::placeholders::causes_option_injection(own, word))
     {
         return Err(DeviceCheckFailureKind::Refused
             .into_failure("a placeholder would begin an argument with `-`"));
@@ -60,7 +60,7 @@ pub async fn run_site_program(
 async fn run_locally(
     (program, grant): (&SiteProgram, &SiteProgramExecPermission),
     argv: &[String],
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     limit: Duration,
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
@@ -65,7 +65,7 @@ pub async fn query_nodes_with_jobs() -> DevicePollResult {
     let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        report.cells.insert(DeviceCheck::Jobs, count.map_err(DeviceCheckFailure::clone));
+        report.cells.insert(DeviceCheckKind::Jobs, count.map_err(DeviceCheckFailure::clone));
     }
     Ok(nodes)
 }
@@ -92,8 +92,8 @@ pub async fn drain_or_resume(
     let found = query_nodes().await?.remove(node);
     let found = found
         .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state = found.value_of_check(&DeviceCheck::Slurm).as_str().unwrap_or_default();
-    let reason = found.value_of_check(&DeviceCheck::Reason).as_str();
+    let state = found.value_of_check(&DeviceCheckKind::Slurm).as_str().unwrap_or_default();
+    let reason = found.value_of_check(&DeviceCheckKind::Reason).as_str();
     let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
     let is_ours = |reason: &str| {
@@ -113,7 +113,7 @@ pub async fn drain_or_resume(
         }
         (SlurmDrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
         (SlurmDrainRequest::Resume, Some(reason))
-            if slurm_node_state::is_restart_reason(reason) =>
+            if slurm_node_state::is_restart_drain_reason(reason) =>
         {
             &["State=RESUME"]
         }
@@ -153,10 +153,10 @@ fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceCheckReport> {
         let reason = Some(check_result::printable_chars(reason).collect::<String>());
         let reason = reason.filter(|reason| !["", "none"].contains(&reason.as_str()));
         let since = since.starts_with(char::is_numeric).then(|| format!("{}Z", since.trim()));
-        let cells: [(DeviceCheck, Value); 3] = [
-            (DeviceCheck::Slurm, json!(check_result::sanitize_line(state))),
-            (DeviceCheck::Since, json!(since)),
-            (DeviceCheck::Reason, json!(reason)),
+        let cells: [(DeviceCheckKind, Value); 3] = [
+            (DeviceCheckKind::Slurm, json!(check_result::sanitize_line(state))),
+            (DeviceCheckKind::Since, json!(since)),
+            (DeviceCheckKind::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
         Some((name.trim().to_owned(), DeviceCheckReport { cells, ..DeviceCheckReport::default() }))

@@ -89,7 +89,9 @@ impl RaftLogCompactionPlanner {
     ) -> Option<SnapshotCompactionPoint> {
         let older = self.positions.len().saturating_sub(1);
         let nth = (0..older).rev().find(|nth| {
-            self.positions.get(*nth).is_some_and(|place| self.is_durable_on_majority(place, voters))
+            self.positions
+                .get(*nth)
+                .is_some_and(|place| self.is_history_durable_on_majority(place, voters))
         })?;
         let position = self.positions.drain(..=nth).next_back()?;
         self.compacted_to = self.compacted_to.max(position.index);
@@ -109,7 +111,7 @@ impl RaftLogCompactionPlanner {
     /// records are not required, because keeping the log could not restore them. Only installing a
     /// snapshot leaves a gap in the history, so all gaps of this node lie before its first log
     /// entry.
-    fn is_durable_on_majority(
+    fn is_history_durable_on_majority(
         &self,
         position: &SnapshotCompactionPoint,
         voters: &BTreeSet<u64>,

@@ -79,12 +79,12 @@
 //! further than [`compaction::RaftLogCompactionPlanner`] and [`snapshot::oldest_retained_index`]
 //! allow.
 //!
-//! Submit proposals only while [`RaftNode::accepts_proposals`] is true. Proposals that arrive in
-//! between form the next round.
+//! Submit proposals only while [`RaftNode::is_ready_for_proposal_batch`] is true. Proposals that
+//! arrive in between form the next round.
 //!
 //! Send [`RaftNodeInput::SendCommit`] promptly for each member in
-//! [`RaftNode::peers_lacking_commit`]. Otherwise they learn of a commit only with the next entries
-//! or heartbeat.
+//! [`RaftNode::peers_needing_commit_index`]. Otherwise they learn of a commit only with the next
+//! entries or heartbeat.
 //!
 //! Exit the process if a node or a log panics, because its memory may contradict its log.
 

@@ -19,7 +19,7 @@ pub struct LogPosition {
 pub enum EntryKind {
     /// An application proposal. The payload is never empty.
     Normal,
-    /// A change of membership; the payload is read by [`crate::membership::decode_change`].
+    /// A change of membership; the payload is read by [`crate::membership::decode_member_change`].
     Conf,
     /// No payload: a new leader's first entry, or a change of membership that raft refused after
     /// it was proposed.

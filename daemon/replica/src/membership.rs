@@ -148,7 +148,9 @@ impl RaftMemberChange {
 
 /// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
 /// proposer's context bytes.
-pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), RaftMemberChangeError> {
+pub fn decode_member_change(
+    payload: &Bytes,
+) -> Result<(RaftMemberChange, Bytes), RaftMemberChangeError> {
     let raw = decode_conf_change_proto(payload)?;
     let [single] = raw.get_changes() else { return Err(RaftMemberChangeError::Unreadable) };
     let change = match single.get_change_type() {
@@ -205,9 +207,9 @@ mod tests {
         ] {
             let raw = change.to_conf_change(Bytes::from_static(b"record"));
             let payload = Bytes::from(raw.write_to_bytes().unwrap());
-            let read = decode_change(&payload).unwrap();
+            let read = decode_member_change(&payload).unwrap();
             assert_eq!(read, (change, Bytes::from_static(b"record")));
         }
-        assert_eq!(decode_change(&Bytes::new()), Err(RaftMemberChangeError::Unreadable));
+        assert_eq!(decode_member_change(&Bytes::new()), Err(RaftMemberChangeError::Unreadable));
     }
 }

@@ -130,7 +130,7 @@ impl RaftNode {
         // The stored commit index may be outdated, because it is not always synced to disk. Raise
         // it to the index that the log's conf changes prove to be committed, and at least to the
         // snapshot's index. Raft panics if it is below the snapshot's index.
-        let proven = conf_change_barrier::inferred_commit_index(&entries);
+        let proven = conf_change_barrier::commit_index_from_conf_changes(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;
         let mut tail = InMemoryRaftStorage::new(floor, &entries, hard_state, membership.clone());
@@ -181,7 +181,7 @@ impl RaftNode {
     /// Processes one input. The next [`RaftNode::ready`] returns the resulting outputs.
     pub fn receive_input(&mut self, input: RaftNodeInput) {
         if self.halted.is_some() {
-            return self.refuse_while_halted(&input);
+            return self.refuse_input_as_halted(&input);
         }
         match input {
             RaftNodeInput::Tick => self.tick(),
@@ -279,13 +279,13 @@ impl RaftNode {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.check_disk_stall();
+        self.update_disk_stall_state();
         if self.membership.is_only_voter(self.settings.raft_id) && !self.is_leader() {
             // Do not tick raft here. The election that a tick starts would panic unless the whole
             // log is persisted.
             self.campaign_if_only_voter();
         } else {
-            self.tick_raft();
+            self.tick_with_seeded_timeout();
         }
         for ticket in self.reads.handle_timeouts(self.ticks) {
             self.outputs.push(RaftNodeOutput::ReadFailed { ticket });
@@ -301,7 +301,7 @@ impl RaftNode {
         self.outputs.push(RaftNodeOutput::Refused { ticket, reason });
     }
 
-    fn refuse_while_halted(&mut self, input: &RaftNodeInput) {
+    fn refuse_input_as_halted(&mut self, input: &RaftNodeInput) {
         if let RaftNodeInput::Propose { ticket, .. }
         | RaftNodeInput::ProposeConf { ticket, .. }
         | RaftNodeInput::Read { ticket } = input
@@ -373,7 +373,7 @@ impl RaftNode {
             self.raw.on_persist_ready(ready);
         }
         self.emit_messages(messages);
-        self.emit_deferred_entries(group);
+        self.emit_deferred_committed_entries(group);
         self.report_applied_to_raft();
         self.campaign_if_only_voter();
     }
@@ -469,11 +469,11 @@ impl RaftNode {
         if kind == MessageType::MsgAppend
             && message.term >= self.raw.raft.term
             && let Some(index) =
-                message_validation::find_committed_conflict(&message, &self.raw.raft.raft_log)
+                message_validation::find_conflict_with_committed(&message, &self.raw.raft.raft_log)
         {
             return self.halt(RaftHaltReason::LogsDiffer { index });
         }
-        if let Err(error) = self.step_with_vote_priority(message) {
+        if let Err(error) = self.step_with_priority_exemptions(message) {
             // This happens for a response from a member that has been removed, or for a dropped
             // read.
             tracing::debug!(from, ?kind, %error, "raft did not take a message");

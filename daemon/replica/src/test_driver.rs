@@ -8,7 +8,7 @@
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
 use crate::log_types::{EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch};
-use crate::membership::{Membership, decode_change};
+use crate::membership::{Membership, decode_member_change};
 use crate::raft_log::{RaftLogError, RaftLogSettings, RaftLogWriter};
 use crate::raft_node::{
     RaftNode, RaftNodeError, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftNodeStatus,
@@ -254,8 +254,8 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
                 EntryKind::Conf => {
                     let accepted = self.state.accepts_conf_change(entry);
                     if accepted {
-                        let (change, _) =
-                            decode_change(&entry.payload).expect("checked before it was proposed");
+                        let (change, _) = decode_member_change(&entry.payload)
+                            .expect("checked before it was proposed");
                         self.membership = self
                             .membership
                             .with_change(change)

@@ -28,7 +28,7 @@ impl Authenticator {
     }
 
     /// Audits a join attempt with a wrong token, and delays it like a wrong password.
-    pub async fn audit_and_delay_join(&self, source: &str) {
+    pub async fn audit_and_delay_failed_join(&self, source: &str) {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
             "",

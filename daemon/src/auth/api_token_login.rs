@@ -22,7 +22,7 @@ impl Authenticator {
         match (token, account) {
             (Some(token), Some(account)) if account.enabled && token.is_valid(self.users.now()) => {
                 let via = AuthMethod::ApiToken { id: id.to_owned(), name: token.name };
-                self.audit_login_once(&account, &via, source);
+                self.audit_login_deduplicated(&account, &via, source);
                 let mut login = new_login(account, via);
                 login.caller.expires_us = token.expires_us;
                 Ok(login)

@@ -63,7 +63,7 @@ impl AccessAuditEventKind {
 type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AuditEventContext {
+pub struct AuditRecordingOptions {
     /// The last applied raft log index, which is stored with the audit record. If it is set, the
     /// first of several identical events is recorded immediately. It is `None` if the cluster's
     /// feature level does not support immediate records.
@@ -116,10 +116,10 @@ impl AuditBuffer {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        AuditEventContext { after, is_user }: AuditEventContext,
+        AuditRecordingOptions { after, is_user }: AuditRecordingOptions,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let mut key = (kind, without_port(source), user, None);
+        let mut key = (kind, source_without_port(source), user, None);
         let mut object = object.map(sanitize_and_truncate);
         let is_of_token = object.as_ref().is_some_and(|object| object.starts_with("token "));
         if is_of_token
@@ -130,7 +130,7 @@ impl AuditBuffer {
             }
             key.3.clone_from(&object);
         }
-        if !self.open.contains_key(&key) && !self.try_track_source(&key.1, now_ms) {
+        if !self.open.contains_key(&key) && !self.try_admit_source(&key.1, now_ms) {
             if !is_user {
                 let (count, ..) = self.suppressed.get_or_insert((0, time, after));
                 *count = count.saturating_add(1);
@@ -179,8 +179,12 @@ impl AuditBuffer {
         if self.open.is_empty() {
             return None;
         }
-        let key =
-            (AccessAuditEventKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
+        let key = (
+            AccessAuditEventKind::LoginFailed,
+            source_without_port(source),
+            Some(user.to_owned()),
+            None,
+        );
         let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
         open.is_followed = true;
         let counted = (open.count > 0).then(|| build_record(&key, open));
@@ -196,14 +200,14 @@ impl AuditBuffer {
         user: &str,
         source: &str,
     ) -> Vec<AuditRecord> {
-        let key = (kind, without_port(source), Some(user.to_owned()), None);
+        let key = (kind, source_without_port(source), Some(user.to_owned()), None);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
 
     /// Whether the buffer has room to start another pending audit record for `source`. If so,
     /// `source` is counted towards the limit of distinct sources per minute.
-    fn try_track_source(&mut self, source: &str, now_ms: u64) -> bool {
+    fn try_admit_source(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
             self.sources.clear();
@@ -267,7 +271,7 @@ fn build_record(
     }
 }
 
-fn without_port(source: &str) -> String {
+fn source_without_port(source: &str) -> String {
     match source.parse::<std::net::SocketAddr>() {
         Ok(address) => address.ip().to_canonical().to_string(),
         Err(_) => sanitize_and_truncate(source),
@@ -282,7 +286,7 @@ fn sanitize_and_truncate(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const AT_ONCE: AuditEventContext = AuditEventContext { after: Some(7), is_user: true };
+    const AT_ONCE: AuditRecordingOptions = AuditRecordingOptions { after: Some(7), is_user: true };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
@@ -292,7 +296,7 @@ mod tests {
             source,
             None,
             (now_ms, time),
-            AuditEventContext::default(),
+            AuditRecordingOptions::default(),
         );
     }
 
@@ -315,7 +319,7 @@ mod tests {
             "10.0.0.7:1",
             object,
             at,
-            AuditEventContext::default(),
+            AuditRecordingOptions::default(),
         );
         assert!(collection.drain_due_records(9_999).is_empty());
         let records = collection.drain_due_records(10_000);

@@ -8,7 +8,7 @@
 //! A token signed with an older cluster key is rejected, because a removed node still has that key
 //! and could forge tokens for any user.
 
-use crate::local::keys::cluster_key::{ClusterKeys, parse_canonical_u32, random_bytes};
+use crate::local::keys::cluster_key::{ClusterKeyRingHandle, parse_canonical_u32, random_bytes};
 use crate::local::keys::{NodeKeyError, hash_one_time_secret};
 use crate::local::secret_wrapper::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -161,7 +161,7 @@ pub enum BearerTokenError {
 /// # Errors
 /// The time to live is 0 or over [`TTL_MAX_S`], or the system's random source failed.
 pub fn issue(
-    keys: &ClusterKeys,
+    keys: &ClusterKeyRingHandle,
     user: &str,
     credential_revision: u64,
     now: ClusterAndWallTime,
@@ -183,7 +183,7 @@ pub fn issue(
 /// # Errors
 /// The claims cannot be serialized or signed.
 pub fn encode_token(
-    keys: &ClusterKeys,
+    keys: &ClusterKeyRingHandle,
     claims: &BearerTokenClaims,
 ) -> Result<Secret<String>, NodeKeyError> {
     let payload = serde_json::to_vec(claims).map_err(|_| NodeKeyError::Crypto("write a token"))?;
@@ -197,13 +197,13 @@ pub fn encode_token(
 /// # Errors
 /// [`BearerTokenError::Foreign`].
 pub fn decode_token(
-    keys: &ClusterKeys,
+    keys: &ClusterKeyRingHandle,
     token: &str,
 ) -> Result<BearerTokenClaims, BearerTokenError> {
     verify_mac_and_decode(keys, token).ok_or(BearerTokenError::Foreign)
 }
 
-fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<BearerTokenClaims> {
+fn verify_mac_and_decode(keys: &ClusterKeyRingHandle, token: &str) -> Option<BearerTokenClaims> {
     if token.len() > TOKEN_BYTES_MAX {
         return None;
     }
@@ -225,7 +225,7 @@ fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<BearerTokenC
 /// # Errors
 /// The reason why the token is invalid. The client gets 401 in every case.
 pub fn verify(
-    keys: &ClusterKeys,
+    keys: &ClusterKeyRingHandle,
     token: &str,
     now: ClusterAndWallTime,
     credential_revision: impl FnOnce(&str) -> Option<u64>,
@@ -257,12 +257,12 @@ mod tests {
 
     const NOW: u64 = 5_000_000;
 
-    fn keys() -> ClusterKeys {
-        ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}"))
+    fn keys() -> ClusterKeyRingHandle {
+        ClusterKeyRingHandle::generate().unwrap_or_else(|e| panic!("{e}"))
     }
 
     fn check(
-        keys: &ClusterKeys,
+        keys: &ClusterKeyRingHandle,
         token: &str,
         now: u64,
     ) -> Result<BearerTokenClaims, BearerTokenError> {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     fn issue(
-        keys: &ClusterKeys,
+        keys: &ClusterKeyRingHandle,
         user: &str,
         revision: u64,
         now_us: u64,
@@ -307,7 +307,7 @@ mod tests {
     fn a_token_of_an_older_key_or_another_cluster_is_rejected() {
         let old = keys();
         let (token, claims) = issue(&old, "alice", 3, NOW, None).expect("issued");
-        let new = old.with_new_key().unwrap_or_else(|e| panic!("{e}"));
+        let new = old.with_rotated_key().unwrap_or_else(|e| panic!("{e}"));
         assert!(check(&old, token.expose(), NOW).is_ok());
         assert!(matches!(check(&new, token.expose(), NOW), Err(BearerTokenError::KeyRotated)));
         assert_eq!(decode_token(&new, token.expose()).ok(), Some(claims), "it can be ended");

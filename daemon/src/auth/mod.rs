@@ -20,7 +20,7 @@ pub use audit_buffer::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::cert_parsing::is_user_name;
-use crate::local::keys::{ClusterKeys, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
 use audit_buffer::AuditBuffer;
@@ -94,7 +94,7 @@ pub trait UserAccountLookup: Send + Sync {
     /// The last applied log index, for an audit event that is recorded immediately because it is
     /// the first of several identical ones. `None` if the cluster's feature level does not support
     /// such immediate records.
-    fn index_for_immediate_audit(&self) -> Option<u64>;
+    fn immediate_audit_log_index(&self) -> Option<u64>;
 }
 
 /// The result of a successful authentication.
@@ -127,7 +127,7 @@ pub enum LoginDenied {
 /// Authenticates callers and records their logins in the audit trail.
 pub struct Authenticator {
     users: Arc<dyn UserAccountLookup>,
-    keys: Arc<ClusterKeys>,
+    keys: Arc<ClusterKeyRingHandle>,
     passwords: PasswordService,
     /// Successful password verifications.
     cache: VerifiedCredentialCache,
@@ -157,7 +157,7 @@ impl Authenticator {
     /// The system's random source failed.
     pub fn new(
         users: Arc<dyn UserAccountLookup>,
-        keys: Arc<ClusterKeys>,
+        keys: Arc<ClusterKeyRingHandle>,
         observations: Arc<ObservationSpool>,
     ) -> Result<Authenticator, NodeKeyError> {
         Ok(Authenticator {
@@ -360,7 +360,7 @@ impl Authenticator {
         let name = user.to_owned();
         let account =
             LoginAccount { name, enabled: true, credential_revision, hash: None, userid: None };
-        self.audit_login_once(&account, &AuthMethod::Basic, source);
+        self.audit_login_deduplicated(&account, &AuthMethod::Basic, source);
         Ok(new_login(account, AuthMethod::Basic).caller)
     }
 
@@ -427,7 +427,7 @@ impl Authenticator {
             );
             return Err(LoginDenied::Credentials);
         };
-        self.audit_login_once(&account, &via, source);
+        self.audit_login_deduplicated(&account, &via, source);
         Ok(new_login(account, via))
     }
 
@@ -454,7 +454,7 @@ impl Authenticator {
             self.record_audit_event(AccessAuditEventKind::Denied, "", source, Some(via.name()));
             return Err(LoginDenied::NoUser);
         };
-        self.audit_login_once(&account, &via, source);
+        self.audit_login_deduplicated(&account, &via, source);
         Ok(new_login(account, via))
     }
 
@@ -504,7 +504,7 @@ impl Authenticator {
     /// Moves the audit records whose aggregation period has ended to the observation spool, the
     /// local queue of records to be proposed. If `all` is set, as at shutdown, also moves the
     /// records that are still aggregating events.
-    pub fn flush_audit(&self, all: bool) {
+    pub fn spool_aggregated_audit_records(&self, all: bool) {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
             let mut collection = lock(collection);
@@ -537,17 +537,17 @@ impl Authenticator {
     ) {
         let collection =
             if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
-        let after = self.users.index_for_immediate_audit();
+        let after = self.users.immediate_audit_log_index();
         let is_user = self.users.account_by_name(user).is_some();
         let at = (self.now_ms(), wall_time());
-        let context = audit_buffer::AuditEventContext { after, is_user };
+        let context = audit_buffer::AuditRecordingOptions { after, is_user };
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }
 
     /// Audits a login by certificate or unix socket at most once per cache lifetime, because those
     /// credentials accompany every request.
-    fn audit_login_once(&self, account: &LoginAccount, via: &AuthMethod, source: &str) {
+    fn audit_login_deduplicated(&self, account: &LoginAccount, via: &AuthMethod, source: &str) {
         // Treat all callers on the unix socket as one source. Their source strings include the pid,
         // so each process would otherwise be audited separately.
         let is_local = matches!(via, AuthMethod::Unix { .. });

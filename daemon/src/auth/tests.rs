@@ -62,7 +62,7 @@ impl UserAccountLookup for FakeUserStore {
         ClusterAndWallTime { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
     }
 
-    fn index_for_immediate_audit(&self) -> Option<u64> {
+    fn immediate_audit_log_index(&self) -> Option<u64> {
         None
     }
 }
@@ -71,7 +71,7 @@ async fn new_authenticator() -> (Arc<FakeUserStore>, Authenticator) {
     let passwords = PasswordService::new().expect("passwords");
     let hash = passwords.hash(Arc::new(Secret::new("s3cret".to_owned()))).await.expect("hash");
     let users = Arc::new(FakeUserStore { hash, ..FakeUserStore::default() });
-    let keys = Arc::new(ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}")));
+    let keys = Arc::new(ClusterKeyRingHandle::generate().unwrap_or_else(|e| panic!("{e}")));
     let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
     let observations = Arc::new(ObservationSpool::open(folder.path()));
     let mut auth =
@@ -109,9 +109,9 @@ async fn login_denial(
 }
 
 fn take_audit_records(auth: &Authenticator) -> Vec<(String, Option<String>, u64)> {
-    auth.flush_audit(true);
+    auth.spool_aggregated_audit_records(true);
     let records = auth.observations.next_audit_record_batch();
-    auth.observations.drop_reported_audit_records(&records);
+    auth.observations.drop_replicated_audit_records(&records);
     records.into_iter().map(|(_, r)| (r.audit, r.user, r.count)).collect()
 }
 

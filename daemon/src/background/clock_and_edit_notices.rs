@@ -22,14 +22,14 @@ pub async fn report_clock_status(engine: &Engine) {
     let state = engine.applied.state();
     let own = engine.identity.node_id;
     let clocks = &engine.cluster.clocks;
-    if !engine.cluster.is_caught_up() || !clocks.has_enough_readings(&state) {
+    if !engine.cluster.is_caught_up() || !clocks.has_enough_clock_readings(&state) {
         return;
     }
     let off_s = clocks.suspect_offset_us(&state).map(|off_us| off_us / 1_000_000);
     let known = state.clocks.get(&own).copied().unwrap_or_default();
     // If an operator accepted this clock's offset, the acceptance ends once the clock is correct.
     // Should the same offset occur again, the clock is suspect again.
-    let is_corrected = known.accepted_us.is_some() && clocks.is_accurate(&state);
+    let is_corrected = known.accepted_us.is_some() && clocks.is_own_clock_accurate(&state);
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(
             engine,
@@ -45,7 +45,7 @@ pub async fn report_clock_status(engine: &Engine) {
 
 /// Reports a manual edit of `cluster.yaml` in the background, and retries up to `TRIES` times until
 /// a master accepts the notice.
-pub fn report_hand_edit(
+pub fn report_manual_edit(
     engine: &Arc<Engine>,
     revision: u64,
     saved_as: Option<String>,

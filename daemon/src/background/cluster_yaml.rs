@@ -139,7 +139,7 @@ fn write_revision_files(
         .map_err(ClusterYamlWriteError::Write)?;
     durable_file::replace_atomically(&folder.join(FILE), text.as_bytes(), 0o600)
         .map_err(ClusterYamlWriteError::Write)?;
-    prune_files(folder, "cluster-")?;
+    prune_numbered_files(folder, "cluster-")?;
     Ok(text)
 }
 
@@ -162,7 +162,7 @@ fn list_numbered_files(
 }
 
 /// Deletes all but the newest [`FILES_MAX`] files with this prefix.
-fn prune_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError> {
+fn prune_numbered_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError> {
     let found = list_numbered_files(folder, prefix)?;
     for (_, name) in found.iter().rev().skip(FILES_MAX) {
         let removed = std::fs::remove_file(folder.join(name));
@@ -175,14 +175,14 @@ fn prune_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError>
 /// `seconds`. The number is that time, raised above all existing numbers if necessary. Otherwise
 /// the newest edit would be pruned first after the clock is set back, and two edits in one second
 /// would collide.
-fn edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
+fn manual_edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
     let last = list_numbered_files(folder, "edited-").unwrap_or_default().pop();
     let number = last.map_or(seconds, |(last, _)| seconds.max(last.saturating_add(1)));
     folder.join(format!("edited-{number}.yaml"))
 }
 
 /// Publishes each new revision of the configuration, until the node stops.
-pub async fn run_config_publisher(engine: Arc<Engine>) {
+pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
     let folder = engine.data.join(FOLDER);
     // First apply everything that was committed before this process started.
     while !engine.cluster.is_caught_up() {
@@ -199,7 +199,7 @@ pub async fn run_config_publisher(engine: Arc<Engine>) {
         let state = engine.applied.state();
         if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
             let begun = Instant::now();
-            last = publish_revision(&engine, &folder, state, last, &cache).await;
+            last = publish_cluster_yaml(&engine, &folder, state, last, &cache).await;
             // Pause in proportion to the duration of the write, so that a large configuration with
             // frequent changes is published less often.
             tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(begun.elapsed() * PAUSE_FACTOR)).await;
@@ -216,7 +216,7 @@ pub async fn run_config_publisher(engine: Arc<Engine>) {
     }
 }
 
-async fn publish_revision(
+async fn publish_cluster_yaml(
     engine: &Arc<Engine>,
     folder: &Path,
     state: Arc<State>,
@@ -225,9 +225,10 @@ async fn publish_revision(
 ) -> Option<(u64, String)> {
     // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
-    if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited_by_hand(&file))
+    if std::fs::read(folder.join(FILE))
+        .is_ok_and(|file| !is_own(&file) && is_manually_edited(&file))
     {
-        back_up_hand_edit(
+        back_up_manual_edit(
             engine,
             folder,
             last.as_ref().map_or(state.revision, |(revision, _)| *revision),
@@ -259,7 +260,7 @@ async fn publish_revision(
 
 /// Whether a published file was edited, which is the case if the checksum in its header does not
 /// match its body.
-fn is_edited_by_hand(file: &[u8]) -> bool {
+fn is_manually_edited(file: &[u8]) -> bool {
     let text = String::from_utf8_lossy(file);
     let checksum = text.lines().take(6).find_map(|line| line.strip_prefix("# checksum: sha256:"));
     let header: usize =
@@ -274,21 +275,21 @@ fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) 
     if same {
         return;
     }
-    back_up_hand_edit(engine, folder, engine.published.revision());
+    back_up_manual_edit(engine, folder, engine.published.revision());
     if let Err(error) = durable_file::replace_atomically(&file, published.as_bytes(), 0o600) {
         tracing::error!(error = %report::chain(&error), "config not put back");
     }
 }
 
-fn back_up_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
+fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let seconds = u64::try_from(crate::local::wall_clock::wall_now().0 / 1_000_000).unwrap_or(0);
-    let backup = edit_backup_path(folder, seconds);
+    let backup = manual_edit_backup_path(folder, seconds);
     engine.metrics.hand_edits.inc();
     let renamed = std::fs::rename(folder.join(FILE), &backup);
     let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
     let paths = super::manual_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
-    crate::background::clock_and_edit_notices::report_hand_edit(engine, revision, name, paths);
+    crate::background::clock_and_edit_notices::report_manual_edit(engine, revision, name, paths);
     match renamed {
         Ok(()) => tracing::warn!(
             kept = %backup.display(), revision,
@@ -296,7 +297,7 @@ fn back_up_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
         ),
         Err(error) => tracing::warn!(%error, revision, "the published configuration is gone"),
     }
-    if let Err(error) = prune_files(folder, "edited-") {
+    if let Err(error) = prune_numbered_files(folder, "edited-") {
         tracing::warn!(error = %report::chain(&error), "cannot thin out edited files");
     }
 }
@@ -312,10 +313,10 @@ mod tests {
     fn an_edit_is_kept_whatever_the_clock_said_before() {
         let folder = ScratchFolder::new();
         let keep = |seconds: u64| {
-            let kept = edit_backup_path(folder.path(), seconds);
+            let kept = manual_edit_backup_path(folder.path(), seconds);
             assert!(!kept.exists(), "{}", kept.display());
             std::fs::write(&kept, "a: 1").unwrap();
-            prune_files(folder.path(), "edited-").unwrap();
+            prune_numbered_files(folder.path(), "edited-").unwrap();
             kept
         };
         // Edits within the same second get distinct names, too.
@@ -327,12 +328,12 @@ mod tests {
     #[test]
     fn an_edited_file_is_distinguished_from_a_published_one() {
         let published = render_cluster_yaml(&tiebeam_core::fixture::single_node_state());
-        assert!(!is_edited_by_hand(published.as_bytes()));
-        assert!(is_edited_by_hand(published.replacen("admin", "nimda", 1).as_bytes()));
-        assert!(is_edited_by_hand(format!("{published}# mine\n").as_bytes()));
-        assert!(is_edited_by_hand(b"") && is_edited_by_hand(b"a: 1\n"));
+        assert!(!is_manually_edited(published.as_bytes()));
+        assert!(is_manually_edited(published.replacen("admin", "nimda", 1).as_bytes()));
+        assert!(is_manually_edited(format!("{published}# mine\n").as_bytes()));
+        assert!(is_manually_edited(b"") && is_manually_edited(b"a: 1\n"));
         let latin_1 = [published.as_bytes(), b"caf\xe9: 1\n"].concat();
-        assert!(is_edited_by_hand(&latin_1), "an editor need not write UTF-8");
+        assert!(is_manually_edited(&latin_1), "an editor need not write UTF-8");
     }
 
     #[test]

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_PERCENT: u64 = 80;
 
 /// Monitors the history's size until the node stops. On the master, also proposes truncations.
-pub async fn enforce_retention(engine: Arc<Engine>) {
+pub async fn run_history_retention(engine: Arc<Engine>) {
     let mut warned = false;
     loop {
         let bytes = engine.history.disk_bytes();
@@ -67,7 +67,9 @@ fn is_near_history_size_limit(bytes: u64, bytes_max: u64) -> bool {
 
 /// Proposes a higher retention floor if the history exceeds its size limit.
 async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
-    let Some((floor_index, floor_previous)) = engine.history.floor_for_size_limit(bytes_max) else {
+    let Some((floor_index, floor_previous)) =
+        engine.history.retention_floor_for_size_limit(bytes_max)
+    else {
         return;
     };
     // Do not propose the same truncation again. Truncated records still count toward the history's
@@ -119,7 +121,7 @@ async fn propose_pruning_read_jobs(engine: &Engine) {
 /// Returns a warning if the history has reached 80 % of its size limit and has never been
 /// truncated. After the first truncation there is no warning, because it is then normal for the
 /// history to stay near its limit.
-pub fn size_warning(engine: &Engine) -> Option<String> {
+pub fn history_size_warning(engine: &Engine) -> Option<String> {
     let bytes = engine.history.disk_bytes();
     let bytes_max = history_size_limit(engine);
     let uncut = engine.applied.state().chain.floor_index <= 1;

@@ -47,7 +47,7 @@ pub async fn run_observation_sender(engine: Arc<Engine>) {
             () = engine.observations.wait_for_event() => {}
             () = engine.stop.cancelled() => return,
         }
-        engine.auth.flush_audit(false);
+        engine.auth.spool_aggregated_audit_records(false);
         tokio::select! {
             is_sent = propose_pending_observations(&engine) => {
                 pause = if is_sent { FLUSH_INTERVAL } else { RETRY_DELAY };
@@ -60,7 +60,7 @@ pub async fn run_observation_sender(engine: Arc<Engine>) {
 /// Proposes all pending observations at shutdown. Those that no master accepts stay in the spool
 /// file.
 pub async fn flush_at_shutdown(engine: &Engine) {
-    engine.auth.flush_audit(true);
+    engine.auth.spool_aggregated_audit_records(true);
     if !propose_pending_observations(engine).await {
         let count = engine.observations.pending_row_count();
         tracing::info!(
@@ -111,6 +111,6 @@ async fn propose_audit_records(engine: &Engine) -> bool {
         if !propose_via_master(engine, Body::Audit(facts)).await {
             return false;
         }
-        engine.observations.drop_reported_audit_records(&facts_to_send);
+        engine.observations.drop_replicated_audit_records(&facts_to_send);
     }
 }

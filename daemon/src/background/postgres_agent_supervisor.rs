@@ -6,7 +6,7 @@
 //! replicated state does not list is left alone.
 
 use crate::engine::{Engine, postgres_process};
-use crate::state::task_supervisor::stop_on_panic;
+use crate::state::task_supervisor::exit_on_task_panic;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub async fn run_database_agents(engine: Arc<Engine>) {
             }
             let (sender, receiver) = watch::channel(input);
             let task = keep_agent_running(engine.clone(), id.clone(), receiver);
-            tokio::spawn(stop_on_panic("database-agent", task));
+            tokio::spawn(exit_on_task_panic("database-agent", task));
             agents.insert(id, sender);
         }
         tokio::select! {
@@ -100,7 +100,7 @@ fn build_agent_input(
         hosts: database.instance_nodes().into_iter().filter_map(host).collect(),
         parameters: database.tuning_parameters(),
         superuser_password: passwords.superuser,
-        archive: database.active_archive().and_then(|archive| {
+        archive: database.active_wal_archive().and_then(|archive| {
             let store = postgres_process::backup_store_with_keys(engine, state, &archive.volume)?;
             Some((archive.name.clone(), store))
         }),
@@ -133,7 +133,7 @@ async fn run_agent_process(
 ) -> io::Result<()> {
     let program = engine.host.daemon_binary_path();
     let mut child =
-        postgres_process::postgres_command(program, tiebeamd_postgres::AGENT).spawn()?;
+        postgres_process::postgres_helper_command(program, tiebeamd_postgres::AGENT).spawn()?;
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut stdin, stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     let write = async {

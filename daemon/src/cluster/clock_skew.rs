@@ -121,7 +121,7 @@ impl ClockSkewMonitor {
     }
 
     /// Whether this node's clock is correct, ignoring any accepted offset.
-    pub fn is_accurate(&self, state: &State) -> bool {
+    pub fn is_own_clock_accurate(&self, state: &State) -> bool {
         !self.is_suspect(&State { clocks: Default::default(), ..state.clone() })
     }
 
@@ -142,7 +142,7 @@ impl ClockSkewMonitor {
     }
 
     /// Whether enough voters have reported their clocks to judge this node's clock.
-    pub fn has_enough_readings(&self, state: &State) -> bool {
+    pub fn has_enough_clock_readings(&self, state: &State) -> bool {
         let heard = lock(&self.baselines_us);
         let known = |(node, _): &(u32, _)| *node == self.own || heard.contains_key(node);
         state.voters().filter(known).count() >= QUORUM.min(state.voters().count())
@@ -300,9 +300,12 @@ mod tests {
         off(YEAR_US);
         let note = NodeClockSkewStatus { accepted_us: Some(YEAR_US), suspect_s: None };
         three.clocks.insert(11, note);
-        assert!(!clocks.is_suspect(&three) && !clocks.is_accurate(&three), "believed, but off");
+        assert!(
+            !clocks.is_suspect(&three) && !clocks.is_own_clock_accurate(&three),
+            "believed, but off"
+        );
         off(0);
-        assert!(!clocks.is_suspect(&three) && clocks.is_accurate(&three), "put right");
+        assert!(!clocks.is_suspect(&three) && clocks.is_own_clock_accurate(&three), "put right");
     }
 
     #[test]
@@ -348,8 +351,8 @@ mod tests {
     fn readings_of_removed_members_are_ignored() {
         let clocks = ClockSkewMonitor::new(11);
         assert!(
-            !clocks.has_enough_readings(&state(&[11, 12, 13]))
-                && clocks.has_enough_readings(&state(&[11]))
+            !clocks.has_enough_clock_readings(&state(&[11, 12, 13]))
+                && clocks.has_enough_clock_readings(&state(&[11]))
         );
         for (node, theirs) in [(12, wall_now().0), (13, wall_now().0), (14, 0)] {
             clocks.record_reading(node, theirs);

@@ -50,7 +50,7 @@ fn successor_rank(
 ) -> SuccessorRank {
     let affinity = master_affinity(state, node);
     SuccessorRank {
-        can_lead: affinity > 0 && report_allows_leading(report),
+        can_lead: affinity > 0 && member_report_allows_leading(report),
         has_caught_up: near,
         affinity,
         applied: report.map_or(0, |report| report.applied),
@@ -59,7 +59,7 @@ fn successor_rank(
 
 /// Returns false if the member has reported `cannot_lead`. Such a member would refuse leadership,
 /// or transfer it again at once.
-fn report_allows_leading(report: Option<&MemberProgressReport>) -> bool {
+fn member_report_allows_leading(report: Option<&MemberProgressReport>) -> bool {
     report.is_none_or(|report| !report.cannot_lead)
 }
 
@@ -68,7 +68,7 @@ fn report_allows_leading(report: Option<&MemberProgressReport>) -> bool {
 pub fn is_eligible_leader(cluster: &ClusterHandle, state: &State, raft_id: u64) -> bool {
     let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
     node.is_some_and(|node| affinity_allows_leading(state, node))
-        && report_allows_leading(cluster.last_member_report(raft_id).as_ref())
+        && member_report_allows_leading(cluster.last_member_report(raft_id).as_ref())
 }
 
 /// The other online voters, best successor first. They are ranked by ability to lead, then by being
@@ -145,9 +145,9 @@ mod tests {
         assert!(rank(12, Some(&unable)) < rank(13, Some(&able)));
         assert!(rank(12, Some(&unable)) < rank(13, None), "an earlier version does not say it");
         assert!(
-            report_allows_leading(Some(&able))
-                && report_allows_leading(None)
-                && !report_allows_leading(Some(&unable))
+            member_report_allows_leading(Some(&able))
+                && member_report_allows_leading(None)
+                && !member_report_allows_leading(Some(&unable))
         );
     }
 }

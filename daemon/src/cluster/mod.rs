@@ -38,7 +38,7 @@ use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgr
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::membership::RaftId;
-use tiebeam_executor::commit_wait::{self, MemberProgressSource, WaitForMembersToApply};
+use tiebeam_executor::commit_wait::{self, MemberApplyWaitTracker, MemberProgressSource};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::compaction::DurableHistoryRange;
 use tokio::sync::{Notify, watch};
@@ -115,7 +115,7 @@ impl RaftPeerSender for ClusterRaftSender {
         self.0.open_snapshots.is_open(index)
     }
 
-    fn is_commit_awaited(&self) -> bool {
+    fn has_caller_awaiting_commit(&self) -> bool {
         self.0.waiting_calls.load(Ordering::Relaxed) > 0
     }
 }
@@ -332,7 +332,7 @@ impl ClusterHandle {
     /// Resolves when a member reports something that may need the master's action: the member's
     /// presence, feature level or cluster key. Resolves at once if such a report has arrived since
     /// the last wait.
-    pub async fn wait_for_member_change_report(&self) {
+    pub async fn wait_for_member_status_change(&self) {
         self.reported.notified().await;
     }
 
@@ -384,18 +384,18 @@ impl ClusterHandle {
     /// Whether a caller can stop waiting for the change at log index `index`. This is true once
     /// every online member has applied the change, or once an earlier caller's wait for it has
     /// timed out. It is stricter than raft's commit by a majority.
-    pub fn is_committed(&self, index: u64) -> bool {
+    pub fn is_applied_cluster_wide(&self, index: u64) -> bool {
         self.cluster_wide_applied_index() >= index
     }
 
     /// Waits at most `commit_wait_ms` until every online member has applied the change at `index`,
     /// which this node has already applied. Returns `None` if this node lost leadership, because
     /// only the master may confirm the change.
-    pub async fn wait_committed(&self, index: u64) -> Option<ConfigPropagationStatus> {
+    pub async fn wait_for_cluster_wide_apply(&self, index: u64) -> Option<ConfigPropagationStatus> {
         let begin = tokio::time::Instant::now();
         let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
         let state = self.applied.state();
-        let wait = WaitForMembersToApply::begin(&state, self.role.borrow().leadership(), index, 0);
+        let wait = MemberApplyWaitTracker::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.deadline_us());
         if !wait.is_over(self.cluster_wide_applied_index(), 0) {
             let mut wakeup = self.commits.wait(index);

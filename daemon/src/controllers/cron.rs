@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use crate::engine::retry_errors::TaskLastErrorHandle;
 use crate::local::wall_clock::time_zone;
-use crate::pipeline::scheduled_run::submit_run;
+use crate::pipeline::scheduled_run::submit_due_scheduled_run;
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl CronController {
         }
         let runs = self.timer.due_runs(state, now, &time_zone);
         if !runs.is_empty() {
-            join_all(runs.into_iter().map(|run| submit_run(engine, run))).await;
+            join_all(runs.into_iter().map(|run| submit_due_scheduled_run(engine, run))).await;
             self.timer.refresh(&engine.applied.state(), &time_zone);
         }
     }

@@ -12,7 +12,7 @@ pub(super) struct DeviceReservedByJob {
 }
 
 /// The devices on which a job has a hold (reservation).
-pub(super) fn held_devices(state: &State) -> impl Iterator<Item = DeviceReservedByJob> {
+pub(super) fn devices_reserved_by_jobs(state: &State) -> impl Iterator<Item = DeviceReservedByJob> {
     let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
     devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
         let job = entry.as_map()?.get("held")?.string_field("job")?;
@@ -21,11 +21,11 @@ pub(super) fn held_devices(state: &State) -> impl Iterator<Item = DeviceReserved
 }
 
 impl DeviceReservedByJob {
-    pub fn is_due_for_return(&self, state: &State) -> bool {
+    pub fn has_reserving_job_ended(&self, state: &State) -> bool {
         state.live_job(&self.job).is_none_or(|job| job.has_ended())
     }
 
-    pub fn to_return_job(&self) -> ControllerJobRequest {
+    pub fn to_device_return_job(&self) -> ControllerJobRequest {
         ControllerJobRequest {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),

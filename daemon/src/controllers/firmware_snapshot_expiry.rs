@@ -11,7 +11,7 @@ pub(super) struct FirmwareSnapshotExpiry {
     expires: Time,
 }
 
-pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = FirmwareSnapshotExpiry> {
+pub(super) fn snapshots_with_expiry(state: &State) -> impl Iterator<Item = FirmwareSnapshotExpiry> {
     let snapshots =
         state.config.get_by_segments(&["firmware", "snapshots"]).and_then(|node| node.as_map());
     snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {

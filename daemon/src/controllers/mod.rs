@@ -31,18 +31,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A job that the master must start by itself, either immediately or at a later time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum AutoStartedJob {
+enum ControllerJobTrigger {
     Return(DeviceReservedByJob),
     Expiry(FirmwareSnapshotExpiry),
     Revert(ConfigChangeToRevert),
     Rollout(DueTemplateRollout),
 }
 
-impl AutoStartedJob {
-    fn list_returns_and_expiries(state: &State) -> BTreeSet<AutoStartedJob> {
-        let returns = device_return_to_service::held_devices(state).map(AutoStartedJob::Return);
-        let expiries =
-            firmware_snapshot_expiry::expiring_snapshots(state).map(AutoStartedJob::Expiry);
+impl ControllerJobTrigger {
+    fn list_device_and_snapshot_jobs(state: &State) -> BTreeSet<ControllerJobTrigger> {
+        let returns = device_return_to_service::devices_reserved_by_jobs(state)
+            .map(ControllerJobTrigger::Return);
+        let expiries = firmware_snapshot_expiry::snapshots_with_expiry(state)
+            .map(ControllerJobTrigger::Expiry);
         returns.chain(expiries).collect()
     }
 
@@ -50,18 +51,22 @@ impl AutoStartedJob {
     /// suspected to be wrong.
     fn is_due(&self, state: &State, now: Option<Time>) -> bool {
         match self {
-            AutoStartedJob::Return(device) => device.is_due_for_return(state),
-            AutoStartedJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
-            AutoStartedJob::Revert(_) | AutoStartedJob::Rollout(_) => true,
+            ControllerJobTrigger::Return(device) => device.has_reserving_job_ended(state),
+            ControllerJobTrigger::Expiry(snapshot) => {
+                now.is_some_and(|now| snapshot.has_expired(now))
+            }
+            ControllerJobTrigger::Revert(_) | ControllerJobTrigger::Rollout(_) => true,
         }
     }
 
     fn to_job_request(&self) -> ControllerJobRequest {
         match self {
-            AutoStartedJob::Return(device) => device.to_return_job(),
-            AutoStartedJob::Expiry(snapshot) => snapshot.to_delete_job(),
-            AutoStartedJob::Revert(change) => change.to_revert_job(),
-            AutoStartedJob::Rollout(rollout) => template_rollout::to_apply_job(rollout),
+            ControllerJobTrigger::Return(device) => device.to_device_return_job(),
+            ControllerJobTrigger::Expiry(snapshot) => snapshot.to_delete_job(),
+            ControllerJobTrigger::Revert(change) => change.to_revert_job(),
+            ControllerJobTrigger::Rollout(rollout) => {
+                template_rollout::to_template_apply_job(rollout)
+            }
         }
     }
 }
@@ -70,7 +75,7 @@ impl AutoStartedJob {
 pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
     let mut last_revisions = [None; 2];
-    let mut tasks: BTreeMap<AutoStartedJob, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut tasks: BTreeMap<ControllerJobTrigger, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut cron = CronController::default();
     let mut templates = AutoRolloutTemplateCache::default();
     let pause = |cron: &CronController| {
@@ -90,7 +95,7 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
-            due_jobs = AutoStartedJob::list_returns_and_expiries(&state);
+            due_jobs = ControllerJobTrigger::list_device_and_snapshot_jobs(&state);
         }
         templates.refresh(&state);
         let overdue = unconfirmed_change_revert::changes_to_revert(
@@ -99,8 +104,9 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             &templates,
         );
         let rollouts = template_rollout::due_rollouts(&engine, &state, &templates).into_iter();
-        let urgent =
-            overdue.map(AutoStartedJob::Revert).chain(rollouts.map(AutoStartedJob::Rollout));
+        let urgent = overdue
+            .map(ControllerJobTrigger::Revert)
+            .chain(rollouts.map(ControllerJobTrigger::Rollout));
         let urgent = BTreeSet::from_iter(urgent);
         // Drop the tasks that are no longer needed or have ended. A task ends only if it panics,
         // and the loop below then starts it again.

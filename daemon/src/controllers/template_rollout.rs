@@ -17,7 +17,7 @@ pub(super) fn due_rollouts(
         .due_rollouts(state, |node| engine.cluster.node_liveness(node) == MemberLiveness::Online)
 }
 
-pub(super) fn to_apply_job(rollout: &DueTemplateRollout) -> ControllerJobRequest {
+pub(super) fn to_template_apply_job(rollout: &DueTemplateRollout) -> ControllerJobRequest {
     ControllerJobRequest {
         name: "template_apply",
         params: json!({"name": rollout.template}),

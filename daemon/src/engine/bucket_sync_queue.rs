@@ -21,7 +21,7 @@ pub struct BucketSyncQueue {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FileSyncFailure {
+pub enum BucketFileSyncFailure {
     /// Neither this node nor any responding member has the file's content.
     Missing,
     Local(String),
@@ -35,7 +35,7 @@ pub struct BucketSyncQueueState {
     listed: Option<BucketFiles>,
     queue: BTreeSet<Arc<str>>,
     /// The paths whose last attempt failed.
-    pub failures: BTreeMap<Arc<str>, FileSyncFailure>,
+    pub failures: BTreeMap<Arc<str>, BucketFileSyncFailure>,
     /// The reason why `files.folder` cannot be used.
     pub folder_error: Option<String>,
 }
@@ -89,6 +89,6 @@ impl BucketSyncQueueState {
     }
 
     pub fn missing_count(&self) -> usize {
-        self.failures.values().filter(|failure| **failure == FileSyncFailure::Missing).count()
+        self.failures.values().filter(|failure| **failure == BucketFileSyncFailure::Missing).count()
     }
 }

@@ -122,7 +122,7 @@ impl SubscriptionFilter {
     /// Returns true if the filter lists one of `jobs`, or does not select jobs by id. For a filter
     /// that includes child jobs (`parts`), `matches_event` accepts every job id, so the caller must
     /// check the job and its ancestors with this method.
-    pub fn selects_one_of_job_ids(&self, jobs: &[String]) -> bool {
+    pub fn allows_any_of_job_ids(&self, jobs: &[String]) -> bool {
         match &self.jobs {
             SubscriptionJobFilter::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
             _ => true,

@@ -24,7 +24,7 @@ use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{Outcome, canonical, report};
 use tiebeamd_store::history::{
     HistoryError, HistoryFilter, HistoryRecordIndexFields, HistoryRecordTypeFilter,
-    PAGE_RECORDS_MAX, record_changes_path,
+    PAGE_RECORDS_MAX, record_touches_config_path,
 };
 
 /// The maximum difference between a record's time in the search index and the time in the record
@@ -39,7 +39,7 @@ const STEPS_MAX: usize = 1000;
 /// The maximum number of config changes that are buffered for sorting by revision. Sorting is
 /// needed because one log entry can archive many changes, in job id order.
 const UNSORTED_MAX: usize = 20_000;
-/// The maximum number of result pages that `find_previous_success` reads.
+/// The maximum number of result pages that `find_previous_successful_job` reads.
 const SEARCH_PAGES_MAX: usize = 20;
 
 /// Scans the history, but only up to the newest record as of the given replicated state.
@@ -72,7 +72,7 @@ impl RecordsBetweenClockSteps {
         query: &HistoryRecordQuery,
         facts: &HistoryRecordIndexFields,
     ) -> Option<i64> {
-        let ended = facts.end_by_master_clock();
+        let ended = facts.end_time_by_master_clock();
         let is_after_step = |(step, _): &(Time, i64)| {
             (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
         };
@@ -104,7 +104,7 @@ impl RecordsBetweenClockSteps {
     }
 }
 
-fn to_job_error(error: HistoryError) -> JobError {
+fn log_history_read_error(error: HistoryError) -> JobError {
     tracing::error!(error = %report::chain(&error), "cannot read the history");
     JobError::failed("the history cannot be read; history_verify says where")
 }
@@ -116,7 +116,7 @@ impl<'a> HistoryScanner<'a> {
     }
 
     /// Passes the index fields of matching records to `visit`, from record `last` backwards.
-    fn visit_index_backwards<T>(
+    fn visit_history_index_backwards<T>(
         &self,
         mut filter: HistoryFilter,
         owner: Option<&JobVisibilityScope>,
@@ -127,9 +127,13 @@ impl<'a> HistoryScanner<'a> {
         let user = owner.map(|owner| owner.user.as_str());
         let mut next = Some(last);
         while let Some(last) = next {
-            let page =
-                self.engine.history.search_index_fields(&filter, user, last, PAGE_RECORDS_MAX);
-            let page = page.map_err(to_job_error)?;
+            let page = self.engine.history.search_returning_index_fields(
+                &filter,
+                user,
+                last,
+                PAGE_RECORDS_MAX,
+            );
+            let page = page.map_err(log_history_read_error)?;
             for (index, facts) in page.records {
                 if let Break(end) = visit(index, facts)? {
                     return Ok(Break(end));
@@ -140,8 +144,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(Continue(()))
     }
 
-    /// Like `visit_index_backwards`, but also visits config changes that were committed after
-    /// `filter.until`.
+    /// Like `visit_history_index_backwards`, but also visits config changes that were committed
+    /// after `filter.until`.
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
@@ -158,11 +162,16 @@ impl<'a> HistoryScanner<'a> {
                 return Ok(Break(end));
             }
         }
-        self.visit_index_backwards(filter, owner, last, visit)
+        self.visit_history_index_backwards(filter, owner, last, visit)
     }
 
     fn record_bytes(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
-        Ok(self.engine.history.record(index).map_err(to_job_error)?.map(|record| record.canonical))
+        Ok(self
+            .engine
+            .history
+            .record(index)
+            .map_err(log_history_read_error)?
+            .map(|record| record.canonical))
     }
 
     /// The records of config changes that are applied but not yet in the history, because they have
@@ -197,11 +206,13 @@ impl<'a> HistoryScanner<'a> {
             until: Some(until),
             ..HistoryFilter::default()
         };
-        let indexed =
-            self.visit_index_backwards(filter, None, last, |_, facts| Ok(Break(facts.revision)))?;
+        let indexed = self.visit_history_index_backwards(filter, None, last, |_, facts| {
+            Ok(Break(facts.revision))
+        })?;
         let mut late = Vec::new();
         for revision in indexed.break_value().flatten().unwrap_or(1) + 1.. {
-            let Some(record) = history.revision_record(revision).map_err(to_job_error)? else {
+            let Some(record) = history.revision_record(revision).map_err(log_history_read_error)?
+            else {
                 break;
             };
             let summary = Seen::read(&record.canonical);
@@ -248,7 +259,8 @@ impl<'a> HistoryScanner<'a> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
         let time_from = |index: u64| {
-            let records = history.records_in_range(index, u64::MAX).map_err(to_job_error)?;
+            let records =
+                history.records_in_range(index, u64::MAX).map_err(log_history_read_error)?;
             Ok::<_, JobError>(records.first().map(|first| Seen::read(&first.canonical).at()))
         };
         if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
@@ -290,7 +302,7 @@ impl HistoryReader for HistoryScanner<'_> {
                 let off_us = if off_us.saturating_abs() > TOLERANCE_US { off_us } else { 0 };
                 count += 1;
                 if count > RECORDS_READ_MAX {
-                    let time = Time(facts.end_by_master_clock().saturating_sub(off_us));
+                    let time = Time(facts.end_time_by_master_clock().saturating_sub(off_us));
                     return Ok(Break(HistoryScanCoverage::Limit { time, revision: None }));
                 }
                 let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
@@ -312,7 +324,7 @@ impl HistoryReader for HistoryScanner<'_> {
         let owner = query.owner.as_ref();
         let last = query.last_revision.unwrap_or(u64::MAX);
         let mut offer = |index: u64, canonical: &[u8]| {
-            if !record_changes_path(canonical, query.path.as_str()) {
+            if !record_touches_config_path(canonical, query.path.as_str()) {
                 return Continue(());
             }
             visit(ScannedHistoryRecord { index, canonical, off_us: 0 })
@@ -380,8 +392,11 @@ impl HistoryReader for HistoryScanner<'_> {
             subjects: HistoryRecordTypeFilter::Events(&["clock_step"]),
             ..HistoryFilter::default()
         };
-        let _ =
-            self.visit_index_backwards(filter, None, self.state.chain.index, |index, facts| {
+        let _ = self.visit_history_index_backwards(
+            filter,
+            None,
+            self.state.chain.index,
+            |index, facts| {
                 // An index from an older version lacks event names, so other events can match the
                 // filter too. Read only the records whose `note` is a number, because a
                 // `clock_step` event stores the size of the clock's jump there.
@@ -392,7 +407,8 @@ impl HistoryReader for HistoryScanner<'_> {
                     );
                 }
                 Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
-            })?;
+            },
+        )?;
         Ok(self.steps.get_or_init(|| steps))
     }
 }
@@ -401,7 +417,7 @@ impl HistoryReader for HistoryScanner<'_> {
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn find_previous_success(
+pub fn find_previous_successful_job(
     engine: &Arc<Engine>,
     job: &Seen,
 ) -> Result<Option<Seen>, HistoryError> {

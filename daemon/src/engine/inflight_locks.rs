@@ -31,7 +31,7 @@ impl InflightJobLockTable {
         state: &State,
         admitted: &AdmittedCall,
     ) -> Option<InflightLockGuard> {
-        let reserved = admitted.try_reserve_single_entry(state, &mut self.table());
+        let reserved = admitted.try_reserve_single_entry_locks(state, &mut self.table());
         reserved.then(|| InflightLockGuard {
             inflight_locks: self.clone(),
             locks: admitted.locks.clone(),

@@ -33,7 +33,7 @@ impl Engine {
         if let Some(first) = state.first_jobs.get(user) {
             return *first;
         }
-        if tiebeam_core::bucket_files::bucket_of_history_user(user).is_some() {
+        if tiebeam_core::bucket_files::bucket_of_pseudo_user(user).is_some() {
             return 0;
         }
         let Some(revision) = account_creation_revision(&state.config, user) else {

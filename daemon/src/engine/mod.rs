@@ -84,7 +84,7 @@ pub struct Engine {
     pub device_states: arc_swap::ArcSwapOption<device_states::ProbedDeviceStates>,
     pub database_statuses: database_statuses::DatabaseStatusTable,
     /// This member's firmware images and bucket files.
-    pub file_store: Arc<tiebeamd_store::file_store::FileStore>,
+    pub file_store: Arc<tiebeamd_store::file_store::FirmwareAndBucketFileStore>,
     /// The bucket files that this member still has to fetch, copy or remove.
     pub pending_files: bucket_sync_queue::BucketSyncQueue,
     /// The last errors of the background work that this master is retrying.

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_databases::backup_requests::BackupStore;
+use tiebeam_databases::backup_requests::BackupRepositoryConnection;
 use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
 use tiebeamd_postgres::{PostgresHelperInput, REQUEST, SUBCOMMAND};
@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// The command for the process in the mode `mode`, with piped standard input and output.
-pub fn postgres_command(program: &Path, mode: &str) -> Command {
+pub fn postgres_helper_command(program: &Path, mode: &str) -> Command {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, mode]);
     // Keep only `PATH`, because the child also searches it for PostgreSQL's programs.
@@ -42,7 +42,11 @@ pub fn decrypt_database_passwords(
 /// Returns the backup location of the remote volume `name`, with its decrypted access keys. If the
 /// credential cannot be decrypted, dummy keys are used, which the object store rejects. Omitting
 /// the keys instead would make pgBackRest fall back to the machine's cloud role.
-pub fn backup_store_with_keys(engine: &Engine, state: &State, name: &str) -> Option<BackupStore> {
+pub fn backup_store_with_keys(
+    engine: &Engine,
+    state: &State,
+    name: &str,
+) -> Option<BackupRepositoryConnection> {
     let entry = state.config.get_by_segments(&["remote_volumes", name])?;
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
     let open_keys = |credential: &str| {
@@ -55,7 +59,7 @@ pub fn backup_store_with_keys(engine: &Engine, state: &State, name: &str) -> Opt
         one_line(user).zip(one_line(&secret))
     };
     let missing = || ("missing".to_owned(), "missing".to_owned());
-    Some(BackupStore {
+    Some(BackupRepositoryConnection {
         url: text("url")?,
         region: text("region"),
         authority: text("authority"),
@@ -69,7 +73,7 @@ pub fn encode_volume_request(
     settings: &DatabaseNodeSettings,
     listen: IpAddr,
     request: VolumeNodeRequest,
-    store: Option<BackupStore>,
+    store: Option<BackupRepositoryConnection>,
 ) -> zeroize::Zeroizing<Vec<u8>> {
     let input = PostgresHelperInput { settings: settings.clone(), listen, request, store };
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
@@ -85,7 +89,7 @@ pub async fn run_volume_request(
     timeout_s: u64,
 ) -> Result<Vec<u8>, String> {
     let run = async {
-        let mut command = postgres_command(program, REQUEST);
+        let mut command = postgres_helper_command(program, REQUEST);
         let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(input).await?;
         child.wait_with_output().await

@@ -61,7 +61,7 @@ impl DeviceProbeProcessHandle {
         let (requests, receiver) = mpsc::channel(1);
         let is_stuck = Arc::new(Notify::new());
         let task = supervise_probe(program, data.join(FOLDER), receiver, is_stuck.clone());
-        tokio::spawn(crate::state::task_supervisor::stop_on_panic("probe", task));
+        tokio::spawn(crate::state::task_supervisor::exit_on_task_panic("probe", task));
         DeviceProbeProcessHandle {
             requests,
             is_stuck,
@@ -102,7 +102,7 @@ async fn supervise_probe(
     while let Some(first) = requests.recv().await {
         let served = async {
             relay_probe_requests(
-                start_probe_process(&program, &folder).await?,
+                start_read_only_probe_process(&program, &folder).await?,
                 first,
                 &mut requests,
             )
@@ -118,7 +118,7 @@ async fn supervise_probe(
     }
 }
 
-async fn start_probe_process(program: &Path, folder: &Path) -> io::Result<Child> {
+async fn start_read_only_probe_process(program: &Path, folder: &Path) -> io::Result<Child> {
     // A probe that was killed may have left ssh files behind.
     let _ = tokio::fs::remove_dir_all(folder).await;
     tokio::fs::create_dir_all(folder).await?;

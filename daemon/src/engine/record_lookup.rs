@@ -141,7 +141,7 @@ pub fn find_revision_record(
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn full_config_tree(
+pub fn stored_full_config_at(
     engine: &Engine,
     revision: u64,
 ) -> Result<Option<TreeRecord>, HistoryError> {

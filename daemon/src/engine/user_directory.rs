@@ -93,7 +93,7 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         self.applied.state().feature_level
     }
 
-    fn index_for_immediate_audit(&self) -> Option<u64> {
+    fn immediate_audit_log_index(&self) -> Option<u64> {
         let state = self.applied.state();
         (state.feature_level >= feature_level::RECORDED).then_some(state.applied)
     }

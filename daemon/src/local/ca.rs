@@ -410,7 +410,7 @@ pub(crate) mod tests {
         let server = cert_parsing::check_server_certificate(
             &pki.node_key,
             &pem,
-            cert_parsing::CertificateTrustAnchor::Authority(&pki.ca),
+            cert_parsing::TrustAnchorPolicy::Authority(&pki.ca),
             &[],
             false,
             NOW,

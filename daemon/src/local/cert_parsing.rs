@@ -262,7 +262,7 @@ pub fn build_certified_key(
 
 /// The trust anchor of a chain.
 #[derive(Clone, Copy, Debug)]
-pub enum CertificateTrustAnchor<'a> {
+pub enum TrustAnchorPolicy<'a> {
     /// The chain must lead to one of these certificates (PEM).
     Authority(&'a str),
     /// The chain's last certificate is the anchor. Each must be signed by the next, and a single
@@ -302,16 +302,16 @@ pub fn build_served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String
 pub fn check_server_certificate(
     key_pem: &Secret<String>,
     cert_pem: &str,
-    anchor: CertificateTrustAnchor<'_>,
+    anchor: TrustAnchorPolicy<'_>,
     names: &[String],
     force: bool,
     now: Time,
 ) -> Result<CertSummary, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
-    check_version(&chain)?;
+    check_x509_version(&chain)?;
     let key = build_certified_key(key_pem, chain)?;
     for certificate in &key.cert {
-        check_validity(&CertSummary::from_der(certificate)?, now)?;
+        check_validity_period(&CertSummary::from_der(certificate)?, now)?;
     }
     let (leaf, intermediates) = match key.cert.split_first() {
         Some((leaf, intermediates)) => (leaf, intermediates),
@@ -319,13 +319,13 @@ pub fn check_server_certificate(
     };
     check_chain(leaf, intermediates, anchor, now)?;
     if !force {
-        check_names(leaf, names)?;
+        check_covers_names(leaf, names)?;
     }
     CertSummary::from_der(leaf)
 }
 
 /// Requires X.509 version 3. Clients reject older versions, which have no alternative names.
-fn check_version(chain: &[CertificateDer<'_>]) -> Result<(), CertError> {
+fn check_x509_version(chain: &[CertificateDer<'_>]) -> Result<(), CertError> {
     for certificate in chain {
         let parsed = x509_parser::parse_x509_certificate(certificate);
         if parsed.is_ok_and(|(_, parsed)| parsed.version() != X509Version::V3) {
@@ -337,7 +337,7 @@ fn check_version(chain: &[CertificateDer<'_>]) -> Result<(), CertError> {
     Ok(())
 }
 
-fn check_validity(summary: &CertSummary, now: Time) -> Result<(), CertError> {
+fn check_validity_period(summary: &CertSummary, now: Time) -> Result<(), CertError> {
     let subject = summary.subject.clone();
     if now > summary.not_after {
         Err(CertError::Expired { subject, at: summary.not_after })
@@ -351,15 +351,13 @@ fn check_validity(summary: &CertSummary, now: Time) -> Result<(), CertError> {
 fn check_chain(
     leaf: &CertificateDer<'static>,
     intermediates: &[CertificateDer<'static>],
-    anchor: CertificateTrustAnchor<'_>,
+    anchor: TrustAnchorPolicy<'_>,
     now: Time,
 ) -> Result<(), CertError> {
     let (anchor, anchors) = match anchor {
-        CertificateTrustAnchor::Authority(pem) => ("ca", trust_roots(pem)?),
-        CertificateTrustAnchor::Last => {
-            ("cert", intermediates.last().cloned().into_iter().collect())
-        }
-        CertificateTrustAnchor::Unchecked => return Ok(()),
+        TrustAnchorPolicy::Authority(pem) => ("ca", trust_roots(pem)?),
+        TrustAnchorPolicy::Last => ("cert", intermediates.last().cloned().into_iter().collect()),
+        TrustAnchorPolicy::Unchecked => return Ok(()),
     };
     if anchors.contains(leaf) {
         return Ok(());
@@ -375,7 +373,7 @@ fn check_chain(
     let broken = |e: rustls::Error| CertError::Chain { anchor, reason: e.to_string() };
     let mut roots = RootCertStore::empty();
     for certificate in anchors {
-        check_validity(&parse_summary(&certificate, anchor)?, now)?;
+        check_validity_period(&parse_summary(&certificate, anchor)?, now)?;
         roots.add(certificate).map_err(broken)?;
     }
     let seconds = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
@@ -408,13 +406,13 @@ fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
 /// The string is not a certificate chain.
 pub fn names_missing_from_cert(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
-    match chain.first().map_or(Ok(()), |leaf| check_names(leaf, names)) {
+    match chain.first().map_or(Ok(()), |leaf| check_covers_names(leaf, names)) {
         Err(CertError::Names { names }) => Ok(names),
         checked => checked.map(|()| Vec::new()),
     }
 }
 
-fn check_names(leaf: &CertificateDer<'_>, names: &[String]) -> Result<(), CertError> {
+fn check_covers_names(leaf: &CertificateDer<'_>, names: &[String]) -> Result<(), CertError> {
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|e| CertError::Malformed { field: "cert", reason: e.to_string() })?;
     let covered = |name: &String| {
@@ -499,8 +497,7 @@ mod tests {
         let all = names(&["127.0.0.11", "n11.example", "n11"]);
         let check =
             |key: &Secret<String>, cert: &str, ca: Option<&str>, names: &[String], force, now| {
-                let anchor =
-                    ca.map_or(CertificateTrustAnchor::Last, CertificateTrustAnchor::Authority);
+                let anchor = ca.map_or(TrustAnchorPolicy::Last, TrustAnchorPolicy::Authority);
                 check_server_certificate(key, cert, anchor, names, force, now)
             };
         let good = check(&pki.node_key, &cert, Some(ca), &all, false, NOW).expect("good");
@@ -535,14 +532,8 @@ mod tests {
         }
         assert!(check(key, &cert, Some(ca), &more, true, NOW).is_ok(), "force skips the names");
         assert_eq!(names_missing_from_cert(&cert, &more).expect("a chain"), ["127.0.0.12"]);
-        let unchecked = check_server_certificate(
-            key,
-            &foreign,
-            CertificateTrustAnchor::Unchecked,
-            &all,
-            false,
-            NOW,
-        );
+        let unchecked =
+            check_server_certificate(key, &foreign, TrustAnchorPolicy::Unchecked, &all, false, NOW);
         assert!(unchecked.is_ok(), "only the chain is not checked");
     }
 

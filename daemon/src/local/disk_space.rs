@@ -63,10 +63,10 @@ impl DiskSpaceMonitor {
         let Ok(room) = rustix::fs::statvfs(&self.data) else { return false };
         let free = room.f_bavail.saturating_mul(room.f_frsize);
         let all = room.f_blocks.saturating_mul(room.f_frsize);
-        self.apply_measurement(free, all, disk)
+        self.update_from_free_space(free, all, disk)
     }
 
-    fn apply_measurement(&self, free: u64, all: u64, disk: &FreeDiskSpaceSettings) -> bool {
+    fn update_from_free_space(&self, free: u64, all: u64, disk: &FreeDiskSpaceSettings) -> bool {
         self.free_bytes.store(free, Ordering::Relaxed);
         self.total_bytes.store(all, Ordering::Relaxed);
         let bound = free_bytes_min(all, disk);
@@ -176,7 +176,7 @@ mod tests {
         let space = DiskSpaceMonitor::new(folder.path());
         let all = 1_000 * MIB;
         let measure = |free: u64, reserve: u64| {
-            let given_back = space.apply_measurement(free * MIB, all, &disk(reserve * MIB));
+            let given_back = space.update_from_free_space(free * MIB, all, &disk(reserve * MIB));
             let held = crate::local::disk_reserve::DiskReserve::open(folder.path()).bytes() / MIB;
             assert_eq!(space.reserve_bytes() / MIB, held);
             (given_back, space.has_enough_space(), space.is_exhausted(), held)

@@ -101,16 +101,16 @@ fn parse_last_run(text: &str, boot: &str) -> PreviousDaemonExit {
 
 /// Records a requested shutdown.
 pub fn record_clean_stop() {
-    write_with_timeout("stopped\n".to_owned());
+    write_last_run_with_timeout("stopped\n".to_owned());
 }
 
 /// Records a fatal error.
 pub fn record_fatal_error(why: &str) {
     let line: String = why.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    write_with_timeout(format!("failed {line}\n"));
+    write_last_run_with_timeout(format!("failed {line}\n"));
 }
 
-fn write_with_timeout(text: String) {
+fn write_last_run_with_timeout(text: String) {
     let Some(path) = FILE.get() else { return };
     let (sender, receiver) = std::sync::mpsc::channel();
     let writing = std::thread::Builder::new().spawn(move || {

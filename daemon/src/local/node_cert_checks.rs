@@ -46,7 +46,7 @@ pub fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
 ///
 /// # Errors
 /// The signature was not made with the certificate's key.
-pub fn check_signature(
+pub fn verify_tls13_handshake_signature(
     provider: &CryptoProvider,
     message: &[u8],
     leaf: &CertificateDer<'_>,

@@ -39,7 +39,7 @@ pub struct Identity {
 
 /// The identity cannot be written or read.
 #[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum NodeIdentityFileError {
     /// The file could not be written, or is there already.
     #[error("cannot write this node's identity")]
     Write(#[source] durable_file::DurableFileWriteError),
@@ -71,24 +71,24 @@ impl Identity {
     ///
     /// # Errors
     /// The identity is not valid, there is one already, or it cannot be written.
-    pub fn write_once(&self, data: &Path) -> Result<(), IdentityError> {
+    pub fn write_once(&self, data: &Path) -> Result<(), NodeIdentityFileError> {
         let path = data.join(FILE);
         durable_file::create_new_file(&path, self.render_yaml(&path)?.as_bytes(), 0o600)
-            .map_err(IdentityError::Write)
+            .map_err(NodeIdentityFileError::Write)
     }
 
     /// Writes the file again, for the same node with another incarnation.
     ///
     /// # Errors
     /// The identity is not valid, or the file cannot be written. The old file is then intact.
-    pub fn rewrite(&self, data: &Path) -> Result<(), IdentityError> {
+    pub fn rewrite(&self, data: &Path) -> Result<(), NodeIdentityFileError> {
         let path = data.join(FILE);
         durable_file::replace_atomically(&path, self.render_yaml(&path)?.as_bytes(), 0o600)
-            .map_err(IdentityError::Write)
+            .map_err(NodeIdentityFileError::Write)
     }
 
-    fn render_yaml(&self, path: &Path) -> Result<String, IdentityError> {
-        let malformed = |reason| IdentityError::Malformed { path: path.to_owned(), reason };
+    fn render_yaml(&self, path: &Path) -> Result<String, NodeIdentityFileError> {
+        let malformed = |reason| NodeIdentityFileError::Malformed { path: path.to_owned(), reason };
         self.validate().map_err(malformed)?;
         let Identity { format, cluster_id, node_id, incarnation, name } = self;
         Ok(format!(
@@ -102,9 +102,9 @@ impl Identity {
     ///
     /// # Errors
     /// The file is unreadable or is not an identity of [`FORMAT`], or a `recover` is unfinished.
-    pub fn read(data: &Path) -> Result<Identity, IdentityError> {
+    pub fn read(data: &Path) -> Result<Identity, NodeIdentityFileError> {
         if data.join(RECOVERY_MARKER).exists() {
-            return Err(IdentityError::Unfinished(data.to_owned()));
+            return Err(NodeIdentityFileError::Unfinished(data.to_owned()));
         }
         Identity::read_for_recovery(data)
     }
@@ -113,11 +113,12 @@ impl Identity {
     ///
     /// # Errors
     /// The file is unreadable or is not an identity of [`FORMAT`].
-    pub fn read_for_recovery(data: &Path) -> Result<Identity, IdentityError> {
+    pub fn read_for_recovery(data: &Path) -> Result<Identity, NodeIdentityFileError> {
         let path = data.join(FILE);
         let text = std::fs::read_to_string(&path)
-            .map_err(|source| IdentityError::Read { path: path.clone(), source })?;
-        let malformed = |reason: String| IdentityError::Malformed { path: path.clone(), reason };
+            .map_err(|source| NodeIdentityFileError::Read { path: path.clone(), source })?;
+        let malformed =
+            |reason: String| NodeIdentityFileError::Malformed { path: path.clone(), reason };
         let identity: Identity =
             tiebeam_proto::yaml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
         identity.validate().map_err(malformed)?;
@@ -172,7 +173,7 @@ mod tests {
         assert_eq!(Identity::read(folder.path()).expect("read"), identity());
         assert!(matches!(
             Identity { node_id: 12, ..identity() }.write_once(folder.path()),
-            Err(IdentityError::Write(e)) if e.already_exists()
+            Err(NodeIdentityFileError::Write(e)) if e.already_exists()
         ));
         assert_eq!(identity().raft_id(), 11 * 65536 + 1);
     }

@@ -161,7 +161,7 @@ impl ObservationSpool {
     }
 
     /// Whether the last write succeeded.
-    pub fn is_durable(&self) -> bool {
+    pub fn last_write_succeeded(&self) -> bool {
         !self.failed.load(Ordering::Relaxed)
     }
 
@@ -216,7 +216,7 @@ impl ObservationSpool {
 
     /// Removes the rows that `next_audit_record_batch` returned, once the cluster has recorded
     /// them. The caller must pass the rows, because the cluster does not store their row numbers.
-    pub fn drop_reported_audit_records(&self, reported: &[(u64, AuditRecord)]) {
+    pub fn drop_replicated_audit_records(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
         self.rewrite_file(&mut pending);
@@ -432,7 +432,7 @@ mod tests {
             .unwrap();
         let batch = observations.next_audit_record_batch();
         assert_eq!(batch.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
-        observations.drop_reported_audit_records(&batch);
+        observations.drop_replicated_audit_records(&batch);
         assert_eq!(numbers(&observations), [2]);
         observations.append_observations(0, vec![event("b")]).blocking_recv().unwrap();
         assert_eq!(

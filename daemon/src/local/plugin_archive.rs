@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::Component;
 use tiebeam_proto::plugin::{
-    ARCHIVE_ENTRIES_MAX, MANIFEST_BYTES_MAX, MANIFEST_FILE, PluginManifest, ProgramFileProperties,
+    ARCHIVE_ENTRIES_MAX, MANIFEST_BYTES_MAX, MANIFEST_FILE, PluginManifest,
+    PluginProgramFileProperties,
 };
 
 /// The number of bytes that are read from the start of each file, to inspect its first line.
@@ -59,7 +60,7 @@ pub fn read_manifest(archive: impl Read) -> Result<PluginManifest, String> {
         let wanted = if is_manifest { MANIFEST_BYTES_MAX as u64 + 1 } else { START_BYTES };
         let mut start = Vec::new();
         content.take(wanted).read_to_end(&mut start)?;
-        if files.insert(path.to_owned(), ProgramFileProperties::new(mode, &start)).is_some() {
+        if files.insert(path.to_owned(), PluginProgramFileProperties::new(mode, &start)).is_some() {
             return Err(io::Error::other(format!("it has {path:?} twice")));
         }
         manifest = manifest.take().or(is_manifest.then_some(start));

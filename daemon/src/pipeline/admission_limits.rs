@@ -21,7 +21,7 @@ const REMEDIES_FOR_A_FULL_DISK: [&str; 3] = ["bucket_delete", "file_delete", "ma
 ///
 /// # Errors
 /// The error names the exceeded limit and a remedy.
-pub fn check_admission(
+pub fn check_admission_limits(
     engine: &Engine,
     state: &State,
     call: &AdmittedCall,

@@ -1,7 +1,7 @@
 //! Enforces `base_revision`, so that a change applies only to the configuration that its preview
 //! showed.
 
-use super::job_environment::{JobNonceAndLiveJob, JobWorld};
+use super::job_environment::{DaemonJobEnvironment, JobNonceAndLiveJob};
 use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
@@ -25,10 +25,13 @@ pub(super) fn check_base_revision(
     if has_conflict {
         return Err(stale_revision_error("another job is changing the same place".to_owned()));
     }
-    let world =
-        JobWorld::new(engine.clone(), JobNonceAndLiveJob { nonce: String::new(), live: None });
-    let base_tree =
-        world.config_at_revision(base).map_err(|error| stale_revision_error(error.to_string()))?;
+    let environment = DaemonJobEnvironment::new(
+        engine.clone(),
+        JobNonceAndLiveJob { nonce: String::new(), live: None },
+    );
+    let base_tree = environment
+        .config_at_revision(base)
+        .map_err(|error| stale_revision_error(error.to_string()))?;
     let mut paths = call.locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
     let changed =
         paths.find(|path| base_tree.redacted_value(path) != state.config.redacted_value(path));

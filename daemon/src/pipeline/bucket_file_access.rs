@@ -1,11 +1,11 @@
 //! Gives jobs access to the bytes of the buckets' files and plug-ins.
 
-use super::job_environment::JobWorld;
+use super::job_environment::DaemonJobEnvironment;
 use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::{upload_replication, with_file_store};
 use crate::cluster::peer_rpc;
 use crate::engine::Engine;
-use crate::engine::bucket_sync_queue::FileSyncFailure;
+use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 use crate::local::plugin_archive;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -33,7 +33,7 @@ async fn get_json_from_node<T: DeserializeOwned>(
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
-impl BucketFileAccess for JobWorld {
+impl BucketFileAccess for DaemonJobEnvironment {
     fn store_on_majority(
         &self,
         bytes: Vec<u8>,
@@ -58,7 +58,7 @@ impl BucketFileAccess for JobWorld {
     }
 
     fn is_file_unavailable(&self, path: &str) -> bool {
-        self.engine.pending_files.lock().failures.get(path) == Some(&FileSyncFailure::Missing)
+        self.engine.pending_files.lock().failures.get(path) == Some(&BucketFileSyncFailure::Missing)
     }
 
     fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool> {
@@ -102,7 +102,7 @@ impl BucketFileAccess for JobWorld {
         let engine = self.engine.clone();
         Box::pin(async move {
             if node == engine.identity.node_id {
-                return super::plugin_command::plugin_user(&engine, &plugin);
+                return super::plugin_command::plugin_system_user(&engine, &plugin);
             }
             let answer =
                 get_json_from_node(&engine, node, format!("/plugin-user/{plugin}"), ASK_WAIT);

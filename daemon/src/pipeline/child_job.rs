@@ -119,7 +119,7 @@ async fn submit_child_job(
         return Err(JobError::Declined(format!("the user {} was deleted", parent.record.user)));
     }
     let parent = parent.record.clone();
-    let found = tiebeam_jobs::find_job_or_internal(child_job.job);
+    let found = tiebeam_jobs::find_public_or_internal_job(child_job.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
     let origin = format!("part of {}", parent.job);
     let kwargs = JobCallOptions {
@@ -133,7 +133,7 @@ async fn submit_child_job(
         ..JobCallOptions::default()
     };
     loop {
-        if let Some(why) = parent_stop_error(engine, sequence) {
+        if let Some(why) = error_if_parent_stopping(engine, sequence) {
             return Err(why);
         }
         let started =
@@ -167,7 +167,7 @@ pub(crate) fn is_transient_error(error: &RpcError) -> bool {
 
 /// Returns the error to fail with if the parent job is being stopped and must start no further
 /// child jobs.
-fn parent_stop_error(engine: &Engine, sequence: u64) -> Option<JobError> {
+fn error_if_parent_stopping(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::from_cancel_or_deadline(
         engine.applied.state().jobs.get(&sequence)?,
         engine.applied.cluster_time_us(),

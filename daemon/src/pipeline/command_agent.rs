@@ -43,13 +43,13 @@ fn lock(agent: &SharedTrackedCommands) -> MutexGuard<'_, TrackedNodeCommands> {
 /// Runs this node's commands until the node stops.
 pub async fn run_command_agent(engine: Arc<Engine>) {
     let agent = Arc::new(Mutex::new(TrackedNodeCommands::new(engine.identity.node_id, NoFaults)));
-    let mut due = engine.applied.watch_running_jobs();
+    let mut due = engine.applied.watch_due_work_while_jobs_run();
     loop {
         let caught_up = engine.cluster.is_caught_up();
         let term = engine.role.borrow().term;
         for tracker in lock(&agent).track_new_commands(&engine.applied.state(), caught_up, term) {
             let task = track_command(engine.clone(), agent.clone(), tracker);
-            tokio::spawn(task_supervisor::stop_on_panic("command-runner", task));
+            tokio::spawn(task_supervisor::exit_on_task_panic("command-runner", task));
         }
         tokio::select! {
             _ = due.changed() => {}
@@ -304,7 +304,7 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
         let sweeper = engine.clone();
         let swept = tokio::task::spawn_blocking(move || {
             let now_us = crate::local::wall_clock::wall_now().0;
-            sweeper.host.prune_journals(now_us, |job| archived_at_us(&sweeper, job))
+            sweeper.host.prune_journals(now_us, |job| job_archived_at_us(&sweeper, job))
         });
         if let Ok(Err(error)) = swept.await {
             let error = error.format_with_sources();
@@ -319,7 +319,7 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
 /// Returns `None` if the job is still active or one of its commands has an unknown outcome. The
 /// journals must then be kept, because a missing journal would be taken as proof that the command
 /// never ran.
-fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
+fn job_archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     if !is_job_fully_archived(&engine.applied.state(), job) {
         return None;
     }

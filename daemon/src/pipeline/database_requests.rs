@@ -1,7 +1,7 @@
 //! Gives database jobs access to the cluster: reads a database's health, proposes failover steps,
 //! and runs read-only queries and commands on a node's database volumes.
 
-use super::job_environment::JobWorld;
+use super::job_environment::DaemonJobEnvironment;
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::{Engine, postgres_process};
 use futures_util::future::BoxFuture;
@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_databases::backup_requests::{BackupStore, BackupStoreOperation, RestoreOptions};
+use tiebeam_databases::backup_requests::{
+    BackupRepositoryConnection, BackupStoreOperation, RestoreOptions,
+};
 use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::DatabaseHealth;
 use tiebeam_databases::volume_node_requests::{VolumeNodeRequest, VolumeOperation};
@@ -23,7 +25,7 @@ use zeroize::Zeroizing;
 const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl DatabaseAccess for JobWorld {
+impl DatabaseAccess for DaemonJobEnvironment {
     fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>> {
         let engine = self.engine.clone();
         Box::pin(async move { database_health(&engine, &name).await })
@@ -35,7 +37,7 @@ impl DatabaseAccess for JobWorld {
         request: VolumeNodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
-        Box::pin(async move { query_node(&engine, node, request).await })
+        Box::pin(async move { send_volume_query_to_node(&engine, node, request).await })
     }
 
     fn propose_failover_step(
@@ -88,7 +90,7 @@ async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result
     Ok(())
 }
 
-async fn query_node(
+async fn send_volume_query_to_node(
     engine: &Engine,
     node: u32,
     request: VolumeNodeRequest,
@@ -127,21 +129,24 @@ pub async fn run_local_volume_query(
     }
     let timeout_s = request.operation.timeout_s();
     let store = backup_store_for_request(engine, &request);
-    let input = encode_request_stdin(engine, request, store);
+    let input = encode_volume_request_stdin(engine, request, store);
     let program = engine.host.daemon_binary_path();
     let output = postgres_process::run_volume_request(program, &input, timeout_s).await?;
     serde_json::from_slice(&output).map_err(|error| error.to_string())
 }
 
-fn backup_store_for_request(engine: &Engine, request: &VolumeNodeRequest) -> Option<BackupStore> {
+fn backup_store_for_request(
+    engine: &Engine,
+    request: &VolumeNodeRequest,
+) -> Option<BackupRepositoryConnection> {
     let VolumeOperation::Store { remote_volume, .. } = &request.operation else { return None };
     postgres_process::backup_store_with_keys(engine, &engine.applied.state(), remote_volume)
 }
 
-fn encode_request_stdin(
+fn encode_volume_request_stdin(
     engine: &Engine,
     request: VolumeNodeRequest,
-    store: Option<BackupStore>,
+    store: Option<BackupRepositoryConnection>,
 ) -> Zeroizing<Vec<u8>> {
     let settings = engine.settings.load();
     postgres_process::encode_volume_request(
@@ -181,5 +186,5 @@ pub fn prepare_volume_command(
     let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
     spec.argv = argv.map(String::from).into();
     spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
-    spec.stdin = encode_request_stdin(engine, request, store);
+    spec.stdin = encode_volume_request_stdin(engine, request, store);
 }

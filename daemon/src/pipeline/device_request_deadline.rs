@@ -17,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The time left for sending a command's device request, in microseconds. Returns `None` if this
 /// node is not the master.
-pub async fn remaining_time_on_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
+pub async fn remaining_send_time_if_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
     let state = engine.linearizable_state().await.ok()?;
     engine
         .is_master()
@@ -26,7 +26,7 @@ pub async fn remaining_time_on_master(engine: &Engine, command: (u64, &str)) -> 
 
 async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> Option<u64> {
     let Some(master) = engine.cluster.remote_master() else {
-        return remaining_time_on_master(engine, (*job, key)).await;
+        return remaining_send_time_if_master(engine, (*job, key)).await;
     };
     let question = peer_rpc::build_get_request(format!("/time-left/{job}/{key}"));
     serde_json::from_slice(

@@ -71,10 +71,10 @@ pub async fn handle_image_request(
             image_server_address_for_bmc(engine, &bmc).await.map(|address| json!(address))
         }
         FirmwareImageStoreRequest::Count(attempt) => {
-            query_or_close_transfer(engine, attempt, false).await.map(|state| json!(state))
+            query_or_close_image_transfer(engine, attempt, false).await.map(|state| json!(state))
         }
         FirmwareImageStoreRequest::Close(attempt) => {
-            query_or_close_transfer(engine, attempt, true).await.map(|state| json!(state))
+            query_or_close_image_transfer(engine, attempt, true).await.map(|state| json!(state))
         }
     };
     done.map_err(|error| error.to_string())
@@ -90,7 +90,7 @@ pub fn transfer_marker_file_name(
     format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
 }
 
-async fn query_or_close_transfer(
+async fn query_or_close_image_transfer(
     engine: &Engine,
     attempt: ImageTransferId,
     closes: bool,

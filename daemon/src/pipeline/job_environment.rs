@@ -1,5 +1,5 @@
-//! The daemon's implementation of [`tiebeam_jobs::World`], the environment through which job
-//! functions reach commands, clocks, secrets, the history, the cluster and devices.
+//! The daemon's implementation of [`tiebeam_jobs::JobEnvironment`], the environment through which
+//! job functions reach commands, clocks, secrets, the history, the cluster and devices.
 
 use super::child_job;
 use super::leadership_transfer::transfer_leadership;
@@ -33,14 +33,14 @@ use tiebeam_jobs::environment_traits::{
     ProbeAndImageStoreAccess, SecretsAccess,
 };
 use tiebeam_jobs::environment_traits::{
-    ChildJobRequest, CommandRequest, DaemonProcessInfo, SupportArchiveRequest, World,
+    ChildJobRequest, CommandRequest, DaemonProcessInfo, JobEnvironment, SupportArchiveRequest,
     WrittenSupportArchive,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
-use tiebeam_proto::plugin::ProgramResult;
+use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
-use tiebeam_proto::rollout::RolloutStep;
+use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
@@ -86,15 +86,15 @@ pub struct RunningJobHandle {
 
 /// The environment of one run of a job function. It implements the traits through which job code
 /// reaches commands, clocks, secrets, the history and the cluster.
-pub struct JobWorld {
+pub struct DaemonJobEnvironment {
     pub(super) engine: Arc<Engine>,
     pub(super) facts: JobNonceAndLiveJob,
     pub(super) is_dry_run: bool,
 }
 
-impl JobWorld {
-    pub fn new(engine: Arc<Engine>, facts: JobNonceAndLiveJob) -> JobWorld {
-        JobWorld { engine, facts, is_dry_run: false }
+impl DaemonJobEnvironment {
+    pub fn new(engine: Arc<Engine>, facts: JobNonceAndLiveJob) -> DaemonJobEnvironment {
+        DaemonJobEnvironment { engine, facts, is_dry_run: false }
     }
 
     /// Returns the running job's handle if the job may run commands and child jobs. A dry run
@@ -134,7 +134,7 @@ impl JobWorld {
     }
 }
 
-impl World for JobWorld {
+impl JobEnvironment for DaemonJobEnvironment {
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -171,7 +171,8 @@ impl World for JobWorld {
         // Two kinds of command are allowed even in a dry run, because they change nothing: a
         // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
         let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
-        let is_diff = request.template.as_ref().is_some_and(|it| it.step == RolloutStep::Diff);
+        let is_diff =
+            request.template.as_ref().is_some_and(|it| it.step == TemplateRolloutStep::Diff);
         let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
         let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
         Box::pin(
@@ -182,7 +183,7 @@ impl World for JobWorld {
     fn command_program_result(
         &self,
         key: &str,
-    ) -> BoxFuture<'static, Result<ProgramResult, JobError>> {
+    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>> {
         let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
         Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
     }
@@ -200,7 +201,7 @@ impl World for JobWorld {
         })
     }
 
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
         let live = self.facts.live.as_ref()?;
         find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
     }
@@ -249,7 +250,7 @@ impl World for JobWorld {
     }
 }
 
-impl JobClock for JobWorld {
+impl JobClock for DaemonJobEnvironment {
     fn now(&self) -> Time {
         self.engine.proposer.wall_now()
     }
@@ -283,7 +284,7 @@ impl JobClock for JobWorld {
     }
 }
 
-impl HistoryAccess for JobWorld {
+impl HistoryAccess for DaemonJobEnvironment {
     fn account_first_job_sequence(&self, user: &str) -> u64 {
         self.engine.first_job_sequence_of_account(user)
     }
@@ -314,7 +315,7 @@ impl HistoryAccess for JobWorld {
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
-        history_scan::find_previous_success(&self.engine, job)
+        history_scan::find_previous_successful_job(&self.engine, job)
             .map_err(|error| log_internal_error("read the history", &error))
     }
 
@@ -342,7 +343,7 @@ impl HistoryAccess for JobWorld {
                 if at == revision {
                     break;
                 }
-                tree = tree_diff::revert_changes(&tree, &record.change, at)?;
+                tree = tree_diff::config_before_changes(&tree, &record.change, at)?;
                 at = previous_revision(at, record);
                 steps += 1;
             }
@@ -373,7 +374,7 @@ impl HistoryAccess for JobWorld {
     }
 }
 
-impl ClusterAccess for JobWorld {
+impl ClusterAccess for DaemonJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
     }
@@ -450,7 +451,7 @@ impl ClusterAccess for JobWorld {
         })
     }
 
-    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
+    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> {
         self.engine.retry_errors.errors_of_kind(kind).remove(subject)
     }
 
@@ -475,13 +476,15 @@ impl ClusterAccess for JobWorld {
         let engine = self.engine.clone();
         let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
         Box::pin(async move {
-            crate::background::health::support_archive::collect_archive(&engine, &job, request)
-                .await
+            crate::background::health::support_archive::create_support_archive(
+                &engine, &job, request,
+            )
+            .await
         })
     }
 }
 
-impl ProbeAndImageStoreAccess for JobWorld {
+impl ProbeAndImageStoreAccess for DaemonJobEnvironment {
     fn send_probe_request(
         &self,
         node: u32,
@@ -517,7 +520,7 @@ impl ProbeAndImageStoreAccess for JobWorld {
     }
 }
 
-impl JobWorld {
+impl DaemonJobEnvironment {
     /// Returns the first full configuration that is available at or after `revision`, with its
     /// revision. That is either a copy stored in the history or the current configuration.
     fn nearest_full_config(
@@ -531,7 +534,7 @@ impl JobWorld {
             if full >= state.revision {
                 continue;
             }
-            let found = record_lookup::full_config_tree(&self.engine, full);
+            let found = record_lookup::stored_full_config_at(&self.engine, full);
             let found = found.map_err(|error| log_internal_error("read the history", &error))?;
             if let Some(record) = found {
                 let tree = ConfigTree::new().set(&ConfigPath::root(), &record.tree.config, full)?;

@@ -1,7 +1,7 @@
 //! Runs a job function once to produce a plan: the job's outcome and the changes that it would
 //! make.
 
-use super::job_environment::JobWorld;
+use super::job_environment::DaemonJobEnvironment;
 use crate::engine::Engine;
 use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use futures_util::FutureExt;
@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_jobs::{Job, JobError, Run};
 
 /// Runs the job function against `state`. This never fails, because an error or a panic becomes a
@@ -22,16 +22,17 @@ pub async fn run_job_function(
     state: Arc<State>,
     facts: JobNonceAndLiveJob,
     dry_run: bool,
-) -> JobPlan {
-    let mut world = JobWorld::new(engine.clone(), facts);
-    world.is_dry_run = dry_run;
-    let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
+) -> JobReadsWritesAndOutput {
+    let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
+    environment.is_dry_run = dry_run;
+    let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));
     for warning in
-        tiebeam_core::job_call_validation::warn_about_non_string_values(&job.declaration, params)
+        tiebeam_core::job_call_validation::non_string_value_warnings(&job.declaration, params)
     {
         run.warn(warning);
     }
-    let function = AssertUnwindSafe(tiebeam_jobs::run_job_to_plan(job, run.clone(), dry_run));
+    let function =
+        AssertUnwindSafe(tiebeam_jobs::run_job_and_build_commit_plan(job, run.clone(), dry_run));
     let mut plan = function.catch_unwind().await.unwrap_or_else(|_| {
         tracing::error!(job = job.declaration.name, "a job function panicked");
         let why = "the job failed by a fault of the daemon; its log names the place";

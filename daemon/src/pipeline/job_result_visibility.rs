@@ -25,13 +25,13 @@ pub fn visible_job_record(
     user: &str,
     id: &str,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
-    filter_for_viewer(&engine.job_visibility_for_user(user), id, engine.job_record(id))
+    hide_job_unless_visible(&engine.job_visibility_for_user(user), id, engine.job_record(id))
 }
 
 /// Hides a looked-up job record if the viewer may not see it. A user who cannot see all jobs gets
 /// the same error for hidden, missing and unreadable jobs, so that the three cases cannot be
 /// distinguished.
-fn filter_for_viewer(
+fn hide_job_unless_visible(
     viewer: &JobVisibilityScope,
     id: &str,
     found: Result<ScannedHistoryRecord, HistoryUnreadable>,
@@ -131,7 +131,7 @@ mod tests {
             .expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
         let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadable>| {
-            filter_for_viewer(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
+            hide_job_unless_visible(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
                 .map(drop)
                 .map_err(|error| error.code)
         };

@@ -68,13 +68,13 @@ async fn fetch_output_tail(
     wanted: CommandOutputTailRequest,
 ) -> Option<(String, Value)> {
     let live = if node == engine.identity.node_id {
-        read_local_tail(engine, &wanted).await?
+        read_local_output_tail(engine, &wanted).await?
     } else {
         let member = engine.applied.state().members.get(&node)?.raft_id;
         if !engine.cluster.is_online(member) {
             return None;
         }
-        request_remote_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
+        request_remote_output_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
     };
     let CommandOutputTail { output_bytes, output } = live;
     let entry = json!({"node": node, "output_bytes": output_bytes, "output": output});
@@ -83,7 +83,7 @@ async fn fetch_output_tail(
 
 /// The output tail of a local command. Returns `None` unless State has the command running on this
 /// node.
-pub async fn read_local_tail(
+pub async fn read_local_output_tail(
     engine: &Engine,
     wanted: &CommandOutputTailRequest,
 ) -> Option<CommandOutputTail> {
@@ -140,7 +140,7 @@ fn decode_utf8_fragment(bytes: &[u8]) -> String {
 }
 
 /// Requests a command's output tail from another member.
-async fn request_remote_tail(
+async fn request_remote_output_tail(
     cluster: &ClusterHandle,
     member: u64,
     wanted: &CommandOutputTailRequest,

@@ -17,7 +17,7 @@ use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_executor::node_command_steps::{self, CommandNodeLiveness, NextCommandStep};
 use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
-use tiebeam_proto::plugin::ProgramResult;
+use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tokio::time::Instant;
@@ -96,8 +96,8 @@ pub async fn run_node_command(
 pub async fn decrypt_program_result(
     engine: Arc<Engine>,
     sealed: Option<String>,
-) -> Result<ProgramResult, JobError> {
-    let Some(sealed) = sealed else { return Ok(ProgramResult::default()) };
+) -> Result<PluginResultFile, JobError> {
+    let Some(sealed) = sealed else { return Ok(PluginResultFile::default()) };
     super::wait_for_job_stop_or_key::wait_for_cluster_key(&engine.keys.cluster, &sealed).await;
     let plain = engine.keys.cluster.open(&sealed);
     let plain = plain.map_err(|error| log_internal_error("open the program's result", &error))?;

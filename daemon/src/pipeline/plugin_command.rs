@@ -9,7 +9,7 @@ use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tiebeam_jobs::environment_traits::PluginCommand;
-use tiebeamd_host::sandbox::{Sandbox, is_landlock_available};
+use tiebeamd_host::sandbox::{PluginSandboxSpec, is_landlock_available};
 use tiebeamd_host::{CommandProgramOrigin, CommandSpec, CommandStartRequest};
 use zeroize::Zeroizing;
 
@@ -26,7 +26,7 @@ pub enum CommandPrepareError {
 /// # Errors
 /// This node does not allow the plug-in to run. The message gives the reason, and names the node
 /// setting if one is the cause.
-pub fn plugin_user(engine: &Engine, plugin: &str) -> Result<String, String> {
+pub fn plugin_system_user(engine: &Engine, plugin: &str) -> Result<String, String> {
     let settings = engine.settings.load();
     engine.host.policy().check_enabled().map_err(|error| error.to_string())?;
     let entry = |wanted: &str| settings.exec.plugin_entries().find(|(name, _)| *name == wanted);
@@ -107,7 +107,8 @@ pub(super) async fn prepare(
         CommandPrepareError::Failed(format!("{what}: {why}"))
     };
     let spec = &mut start.spec;
-    spec.user = Some(plugin_user(engine, &command.plugin).map_err(CommandPrepareError::Refused)?);
+    spec.user =
+        Some(plugin_system_user(engine, &command.plugin).map_err(CommandPrepareError::Refused)?);
     let files_folder = engine.settings.load().files.folder.clone().unwrap_or_default();
     let folder = PluginFolder::open(&files_folder).map_err(|why| failed("files.folder", &why))?;
     let data = engine.data.canonicalize().map_err(|why| failed("the data directory", &why))?;
@@ -130,7 +131,7 @@ pub(super) async fn prepare(
         *program = unpacked.join(&*program).to_string_lossy().into_owned();
     }
     spec.cwd = Some(unpacked);
-    spec.sandbox = Some(Sandbox {
+    spec.sandbox = Some(PluginSandboxSpec {
         run_folder: folder.job_dir_path(&start.job),
         hidden: vec![data, folder.job_dirs_root()],
         writes,

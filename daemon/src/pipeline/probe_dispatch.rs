@@ -55,8 +55,10 @@ pub async fn probe_from_local_node(
     mut survey: DevicePollRequest,
 ) -> DevicePollResult {
     decrypt_credentials(engine, &mut survey.logins).await;
-    let grants =
-        survey.programs.iter().map(|(name, one)| (name.clone(), authorize_program(engine, one)));
+    let grants = survey
+        .programs
+        .iter()
+        .map(|(name, one)| (name.clone(), authorize_site_program(engine, one)));
     let grants = grants.collect();
     engine.probe.request(DevicePollProbeMessage { number: 0, survey, grants }).await
 }
@@ -72,7 +74,7 @@ pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCred
     }
 }
 
-fn authorize_program(
+fn authorize_site_program(
     engine: &Engine,
     program: &SiteProgram,
 ) -> Result<SiteProgramExecPermission, String> {
@@ -99,7 +101,7 @@ pub async fn prepare_device_action_command(
 ) {
     decrypt_credentials(engine, &mut act.logins).await;
     if let DeviceActionRequest::Program { program, .. } = &act.to {
-        act.grant = Some(authorize_program(engine, program));
+        act.grant = Some(authorize_site_program(engine, program));
     }
     if let DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Upload(upload)) = &mut act.to {
         let file_store = engine.file_store.clone();

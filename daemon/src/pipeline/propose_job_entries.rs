@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, MemoizedJobValueProposal};
-use tiebeam_executor::node_command_steps::{self, CommandIntentOutcome};
+use tiebeam_executor::node_command_steps::{self, CommandProposalRetryDecision};
 use tiebeam_jobs::JobError;
 
 /// Memoizes a value in the log, so that every later run of the live job's function sees the same
@@ -44,8 +44,10 @@ pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<
         to_proposal_outcome(&answer),
         leadership,
     ) {
-        CommandIntentOutcome::RetryIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
-        CommandIntentOutcome::Refused(refusal) => return Err(refusal.into()),
+        CommandProposalRetryDecision::RetryIn(us) => {
+            tokio::time::sleep(Duration::from_micros(us)).await
+        }
+        CommandProposalRetryDecision::Refused(refusal) => return Err(refusal.into()),
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Handles a job call that applies a saved plan, which is the record of an earlier dry run. Looks
 //! up the plan that the call's `plan` option names, and fills in the call from that plan.
 
-use super::job_environment::{JobNonceAndLiveJob, JobWorld};
+use super::job_environment::{DaemonJobEnvironment, JobNonceAndLiveJob};
 use crate::engine::Engine;
 use serde_json::json;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tiebeam_core::job_call_validation::{
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::saved_plans::{PlanToApply, plan_mismatch_error, unknown_plan_error};
 use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_executor::saved_plan_binding::bind_call_to_plan;
+use tiebeam_executor::saved_plan_binding::complete_call_from_saved_plan;
 use tiebeam_jobs::plan_lookup::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -27,18 +27,20 @@ pub(super) fn resolve_saved_plan(
     let Some(id) = kwargs.plan.clone() else { return Ok(None) };
     check_options_fit_job(declaration, kwargs)?;
     check_options_fit_feature_level(declaration, kwargs, engine.applied.state().feature_level)?;
-    let world =
-        JobWorld::new(engine.clone(), JobNonceAndLiveJob { nonce: String::new(), live: None });
-    let record = plan_lookup::find_plan(&world, &id)
+    let environment = DaemonJobEnvironment::new(
+        engine.clone(),
+        JobNonceAndLiveJob { nonce: String::new(), live: None },
+    );
+    let record = plan_lookup::find_plan(&environment, &id)
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;
     if !plan_lookup::is_firmware_plan(&record) {
-        return bind_call_to_plan(declaration, kwargs, &record).map(Some);
+        return complete_call_from_saved_plan(declaration, kwargs, &record).map(Some);
     }
     if declaration.name != FIRMWARE_UPDATE {
         return Err(plan_mismatch_error(&id, &format!("the job {FIRMWARE_UPDATE}")));
     }
-    for (name, value) in plan_lookup::firmware_apply_params(&record) {
+    for (name, value) in plan_lookup::firmware_plan_apply_params(&record) {
         kwargs.params.entry(name.clone()).or_insert_with(|| value.clone());
     }
     kwargs.params.insert("plan".to_owned(), json!(kwargs.plan.take()));

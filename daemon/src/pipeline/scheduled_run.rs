@@ -8,13 +8,13 @@ use std::sync::Arc;
 use tiebeam_core::Body;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::schedules::ScheduledRun;
-use tiebeam_executor::refused_scheduled_run::refused_run_submission;
+use tiebeam_executor::refused_scheduled_run::submission_for_refused_run;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Submits a due run of a schedule as a job, or records why the job cannot start. If no entry
 /// reaches the raft log, the schedule stays due, and the next poll tries again.
-pub async fn submit_run(engine: &Arc<Engine>, run: DueScheduledRun) {
+pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun) {
     let opened = run.sealed_secrets.as_deref().map(|sealed| engine.keys.cluster.open(sealed));
     // A new master may not have the cluster key for the schedule's secrets yet. In that case, leave
     // the run for a later poll while the run is still within its start window.
@@ -35,7 +35,7 @@ pub async fn submit_run(engine: &Arc<Engine>, run: DueScheduledRun) {
     let Ok(caller) = submit::internal_call_context(engine, run.user()) else { return };
     let job = tiebeam_jobs::find_available_job(&engine.applied.state(), &run.schedule.job);
     let unknown = JobDeclaration { name: "unknown", ..JobDeclaration::MODIFY };
-    let submission = refused_run_submission(
+    let submission = submission_for_refused_run(
         &engine.applied.state(),
         job.map_or(&unknown, |job| &job.declaration),
         caller,

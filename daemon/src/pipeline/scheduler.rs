@@ -3,7 +3,7 @@
 
 use super::job_function_runner;
 use crate::engine::Engine;
-use crate::local::keys::ClusterKeys;
+use crate::local::keys::ClusterKeyRingHandle;
 use crate::pipeline::job_environment::{JobNonceAndLiveJob, RunningJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
@@ -12,7 +12,7 @@ use crate::state::task_supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, JobPlan};
+use tiebeam_core::raft_proposal::{Body, JobReadsWritesAndOutput};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
@@ -49,7 +49,7 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
                     tiebeamd_host::crash_point("scheduler.run");
                     spawn_job(&engine, &scheduler, sequence);
                 }
-                act => propose_action(&engine, &act).await,
+                act => propose_scheduler_action(&engine, &act).await,
             }
         }
         match round.wakeup {
@@ -83,7 +83,7 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutp
 
 /// Proposes a scheduler action. The proposal's result is ignored, because the scheduler sees the
 /// effect in the replicated state when it next runs.
-async fn propose_action(engine: &Engine, act: &SchedulerAction) {
+async fn propose_scheduler_action(engine: &Engine, act: &SchedulerAction) {
     if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
     }
@@ -104,7 +104,7 @@ fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
     let engine = engine.clone();
     let scheduler = scheduler.clone();
     // A panic in the job function is caught in `run_job_function`, and fails only that job.
-    tokio::spawn(task_supervisor::stop_on_panic("job-runner", async move {
+    tokio::spawn(task_supervisor::exit_on_task_panic("job-runner", async move {
         let state = engine.applied.state();
         if let Some(job) = state.jobs.get(&sequence) {
             run_job_to_end(&engine, &state, job).await;
@@ -136,16 +136,26 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
 
 /// Runs the job function until it returns or is abandoned. Returns the plan: the job's outcome and
 /// the changes to apply.
-async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDriver) -> JobPlan {
+async fn run_job_function_to_plan(
+    engine: &Arc<Engine>,
+    run: &mut JobFunctionDriver,
+) -> JobReadsWritesAndOutput {
     let job = run.job().clone();
     let view = run.state_seen_by_job().clone();
-    let indeterminate =
-        |why: &str| JobPlan::unsuccessful(view.revision, Outcome::Indeterminate, why);
+    let indeterminate = |why: &str| {
+        JobReadsWritesAndOutput::unsuccessful(view.revision, Outcome::Indeterminate, why)
+    };
     let latest = engine.applied.state();
     let live = latest.jobs.get(&job.sequence).unwrap_or(&job);
     let found = match tiebeam_jobs::definition_for_scheduled_job(&latest, live) {
         Ok(found) => found,
-        Err(gone) => return JobPlan::unsuccessful(view.revision, gone.outcome(), gone.to_string()),
+        Err(gone) => {
+            return JobReadsWritesAndOutput::unsuccessful(
+                view.revision,
+                gone.outcome(),
+                gone.to_string(),
+            );
+        }
     };
     drop(latest);
     let (give_up, given_up) = watch::channel(false);
@@ -175,7 +185,7 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
         .await
     };
     tokio::pin!(function);
-    let mut due = engine.applied.watch_running_jobs();
+    let mut due = engine.applied.watch_due_work_while_jobs_run();
     loop {
         let stopping = run.check_stop_requested(&engine.applied.state(), now_us(engine));
         let final_grace = if *give_up.borrow() { FINAL_GRACE } else { Duration::ZERO };
@@ -209,7 +219,7 @@ fn fresh_nonce(engine: &Engine) -> String {
     engine.keys.cluster.generate_nonce().unwrap_or_default()
 }
 
-async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
+async fn decrypt_params(keys: &ClusterKeyRingHandle, job: &Job) -> Option<Params> {
     let sealed = job.inputs.as_ref()?;
     wait_for_cluster_key(keys, sealed).await;
     let opened = keys.open(sealed).ok()?;
@@ -221,7 +231,7 @@ async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
 async fn propose_finish(
     engine: &Engine,
     run: &mut JobFunctionDriver,
-    mut plan: JobPlan,
+    mut plan: JobReadsWritesAndOutput,
     finished: Time,
 ) -> bool {
     loop {
@@ -264,12 +274,12 @@ mod tests {
     async fn a_new_master_waits_for_the_key_of_a_jobs_parameters() {
         let data = ScratchFolder::new();
         let keys = NodeKeys::create(data.path()).unwrap();
-        let newer = keys.cluster.with_new_key().unwrap();
+        let newer = keys.cluster.with_rotated_key().unwrap();
         let mut state = fixture::single_node_state();
         let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
         let call = JobSubmission { inputs, ..fixture::config_set_submission(&state) };
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        let key_arrives = async { keys.store_earlier_keys(data.path(), &newer).unwrap() };
+        let key_arrives = async { keys.store_earlier_cluster_keys(data.path(), &newer).unwrap() };
         let (params, ()) =
             tokio::join!(decrypt_params(&keys.cluster, &state.jobs[&1]), key_arrives);
         assert_eq!(params.unwrap()["path"], "app");
@@ -278,9 +288,9 @@ mod tests {
     #[test]
     fn find_any_includes_unlisted_jobs() {
         assert!(
-            tiebeam_jobs::find_job_or_internal("user_init").is_some()
-                && tiebeam_jobs::find_job_or_internal("config_set").is_some()
+            tiebeam_jobs::find_public_or_internal_job("user_init").is_some()
+                && tiebeam_jobs::find_public_or_internal_job("config_set").is_some()
         );
-        assert!(tiebeam_jobs::find_job_or_internal("no_such_job").is_none());
+        assert!(tiebeam_jobs::find_public_or_internal_job("no_such_job").is_none());
     }
 }

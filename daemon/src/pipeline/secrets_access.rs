@@ -1,7 +1,7 @@
 //! Gives jobs the operations that need secret keys: hashing passwords, encrypting and deriving
 //! secrets, and checking certificates. Job code never sees a key itself.
 
-use super::job_environment::JobWorld;
+use super::job_environment::DaemonJobEnvironment;
 use super::node_command_dispatch::log_internal_error;
 use crate::background::certificates::served_certificate;
 use crate::local::secret_wrapper::Secret;
@@ -16,7 +16,7 @@ use tiebeam_jobs::environment_traits::{
 };
 use tiebeam_proto::canonical;
 
-impl SecretsAccess for JobWorld {
+impl SecretsAccess for DaemonJobEnvironment {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -55,7 +55,7 @@ impl SecretsAccess for JobWorld {
         Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
     }
 
-    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool {
+    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
         // A removed node still has the older cluster keys, so a secret that is encrypted with an

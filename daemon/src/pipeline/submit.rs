@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{CallingUserAndTime, ExecutionMode, JobDeclaration, Params};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, JobExecutionMode, Params};
 use tiebeam_core::raft_proposal::{Body, JobSubmission};
 pub use tiebeam_executor::call_admission::StartedJob;
 use tiebeam_executor::call_admission::{
@@ -88,7 +88,7 @@ pub async fn start_job(
     job: &'static Job,
     kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
-    let submitter = JobSubmitter::from_call(call)?;
+    let submitter = JobCallOrigin::from_call(call)?;
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
     let name = job.declaration.name;
     if call.has_api_token() && tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) {
@@ -115,7 +115,7 @@ pub async fn start_child(
     let protocol = "internal".to_owned();
     let peer = parent.request.peer.clone();
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
-    let submitter = JobSubmitter {
+    let submitter = JobCallOrigin {
         user: parent.user.to_string(),
         source,
         facts: Arc::new(facts),
@@ -135,10 +135,10 @@ pub async fn start_as_root(
     params: Params,
     reason: &str,
 ) -> Result<StartedJob, RpcError> {
-    let submitter = JobSubmitter::internal("root");
+    let submitter = JobCallOrigin::internal("root");
     let kwargs =
         JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
-    let job = tiebeam_jobs::find_job_or_internal(name)
+    let job = tiebeam_jobs::find_public_or_internal_job(name)
         .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, format!("there is no job {name}")))?;
     start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
 }
@@ -153,7 +153,7 @@ pub(super) async fn start_scheduled_run(
     kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
-    let mut admitted = admit_job_call(engine, &JobSubmitter::internal(run.user()), job, kwargs)?;
+    let mut admitted = admit_job_call(engine, &JobCallOrigin::internal(run.user()), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
     start_admitted_job(engine, admitted).await
 }
@@ -163,7 +163,7 @@ pub(super) fn internal_call_context(
     engine: &Engine,
     user: &str,
 ) -> Result<JobCallContext, RpcError> {
-    JobSubmitter::internal(user).call_context(engine)
+    JobCallOrigin::internal(user).call_context(engine)
 }
 
 async fn start_admitted_job(
@@ -180,11 +180,11 @@ async fn start_admitted_job(
     }
     (admitted.job.declaration.state_check)(
         &state,
-        user_with_current_time(engine, &admitted.call.user),
+        calling_user_and_time(engine, &admitted.call.user),
         &admitted.call.params,
     )
     .map_err(|error| saved_plan_lookup::as_stale_plan_error(&admitted.call, error))?;
-    admission_limits::check_admission(engine, &state, &admitted.call)?;
+    admission_limits::check_admission_limits(engine, &state, &admitted.call)?;
     let engine = engine.clone();
     let task = tokio::spawn(async move { run_or_queue_job(&engine, admitted).await });
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
@@ -202,8 +202,8 @@ pub async fn run_unrecorded_read(
     kwargs: JobCallOptions,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job_definition(engine, name)?;
-    let admitted = admit_job_call(engine, &JobSubmitter::from_call(call)?, job, kwargs)?;
-    if job.declaration.execution == ExecutionMode::Long {
+    let admitted = admit_job_call(engine, &JobCallOrigin::from_call(call)?, job, kwargs)?;
+    if job.declaration.execution == JobExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
@@ -215,7 +215,7 @@ pub async fn run_unrecorded_read(
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
-    (job.declaration.state_check)(&state, user_with_current_time(engine, &user), &params)?;
+    (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
     let facts = JobNonceAndLiveJob { nonce, live: None };
     let plan =
         job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
@@ -230,17 +230,17 @@ pub async fn run_unrecorded_read(
 }
 
 /// The user and the source of a job call.
-struct JobSubmitter {
+struct JobCallOrigin {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
     child_options: ChildJobOptions,
 }
 
-impl JobSubmitter {
-    fn internal(user: &str) -> JobSubmitter {
+impl JobCallOrigin {
+    fn internal(user: &str) -> JobCallOrigin {
         let facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
-        JobSubmitter {
+        JobCallOrigin {
             user: user.to_owned(),
             source: "master".to_owned(),
             facts: Arc::new(facts),
@@ -258,10 +258,10 @@ impl JobSubmitter {
         })
     }
 
-    fn from_call(call: &RpcCallContext) -> Result<JobSubmitter, RpcError> {
+    fn from_call(call: &RpcCallContext) -> Result<JobCallOrigin, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
-        Ok(JobSubmitter {
+        Ok(JobCallOrigin {
             user,
             source: format_request_source(call.source),
             facts: call.facts.clone(),
@@ -270,13 +270,13 @@ impl JobSubmitter {
     }
 }
 
-fn user_with_current_time<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
+fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
     CallingUserAndTime { user, now: engine.now_for_expiry() }
 }
 
 fn admit_job_call(
     engine: &Arc<Engine>,
-    submitter: &JobSubmitter,
+    submitter: &JobCallOrigin,
     job: &'static Job,
     mut kwargs: JobCallOptions,
 ) -> Result<AdmittedCallWithJobDefinition, RpcError> {
@@ -292,7 +292,7 @@ fn admit_job_call(
     let needs = |declaration: &JobDeclaration, params: &Params| {
         let mut needs = tiebeam_jobs::rights_with_permit_scope(
             &state,
-            user_with_current_time(engine, &user),
+            calling_user_and_time(engine, &user),
             declaration,
             params,
         );
@@ -371,7 +371,8 @@ async fn queue_job(
         engine,
         call,
         state,
-        call.declaration.execution == ExecutionMode::Once || state.has_lock_conflict(&call.locks),
+        call.declaration.execution == JobExecutionMode::Once
+            || state.has_lock_conflict(&call.locks),
     )?;
     admission_limits::check_queued_parameter_bytes(state, call)?;
     let inputs = encrypt_params(engine, &call.params)?;

@@ -12,8 +12,8 @@ use tiebeam_core::templates::{Template, TemplateFile, find_template};
 use tiebeam_core::{ConfigTree, State};
 use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
 use tiebeamd_host::managed_files::{
-    self, ManagedFileSpec, PeerReachabilityCheck, TemplateHookCommand, TemplateStepRequest,
-    install_record,
+    self, ManagedFileSpec, PeerReachabilityRequirement, TemplateHookCommand,
+    TemplateRenderHelperInput, install_record,
 };
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
 use zeroize::Zeroizing;
@@ -40,7 +40,7 @@ fn check_target_file_allowed(engine: &Engine, path: &Path) -> Result<(), String>
     }
 }
 
-fn build_file_request(
+fn build_managed_file_spec(
     engine: &Engine,
     path: PathBuf,
     file: &TemplateFile,
@@ -107,7 +107,7 @@ fn collect_template_values(
     values
 }
 
-fn peers_needed_for_quorum(engine: &Engine, state: &State) -> PeerReachabilityCheck {
+fn build_quorum_reachability_check(engine: &Engine, state: &State) -> PeerReachabilityRequirement {
     let own = engine.identity.node_id;
     let others = Vec::from_iter(state.voters().map(|(node, _)| node).filter(|node| *node != own));
     let address = |node: &u32| {
@@ -115,7 +115,7 @@ fn peers_needed_for_quorum(engine: &Engine, state: &State) -> PeerReachabilityCh
     };
     let is_voter = others.len() < state.voters().count();
     let needed = if is_voter { state.voters().count() / 2 } else { 1 };
-    PeerReachabilityCheck { addresses: others.iter().filter_map(address).collect(), needed }
+    PeerReachabilityRequirement { addresses: others.iter().filter_map(address).collect(), needed }
 }
 
 pub(super) fn prepare(
@@ -135,7 +135,7 @@ pub(super) fn prepare(
         .ok_or_else(|| Failed("this node cannot open the template's secrets".to_owned()))?;
     let name = masked_values["node"]["name"].as_str().unwrap_or_default().to_owned();
     let file = |(path, file): (&String, _)| {
-        build_file_request(engine, path.replace("{node}", &name).into(), file)
+        build_managed_file_spec(engine, path.replace("{node}", &name).into(), file)
     };
     let service = |argv: &[String]| {
         build_service_command(engine, argv, template.user.as_ref(), &name).map_err(Refused)
@@ -143,7 +143,7 @@ pub(super) fn prepare(
     let absolute =
         |path: PathBuf| std::path::absolute(path).map_err(|error| Failed(error.to_string()));
     let result_path = engine.host.program_result_path(&start.job, &start.key);
-    let request = TemplateStepRequest {
+    let request = TemplateRenderHelperInput {
         job: start.job.clone(),
         step: command.step,
         force: command.force,
@@ -153,7 +153,7 @@ pub(super) fn prepare(
         check: service(&template.check)?,
         reload: service(&template.reload)?,
         verify: service(&template.verify)?,
-        peers: peers_needed_for_quorum(engine, &state),
+        peers: build_quorum_reachability_check(engine, &state),
         record_folder: absolute(engine.data.join(install_record::FOLDER).join(&command.name))?,
         replaced_folder: absolute(engine.data.join(REPLACED_FOLDER))?,
         result_path: absolute(result_path.map_err(|error| Failed(error.format_with_sources()))?)?,

@@ -2,7 +2,7 @@
 //! be stopped.
 
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeys, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
 use std::time::Duration;
 use tiebeam_executor::job_function_driver;
 
@@ -12,7 +12,7 @@ const KEY_WAIT: Duration = Duration::from_secs(10);
 /// Waits up to `KEY_WAIT` for the cluster key that decrypts `sealed`. A node that was offline
 /// during a key rotation has to fetch the new key before it can decrypt a command or a job's
 /// parameters.
-pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
+pub async fn wait_for_cluster_key(keys: &ClusterKeyRingHandle, sealed: &str) {
     let until = tokio::time::Instant::now() + KEY_WAIT;
     while let Err(NodeKeyError::UnknownKey(_)) = keys.open(sealed)
         && tokio::time::Instant::now() < until
@@ -24,7 +24,7 @@ pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
 /// Resolves when the job must stop its commands and child jobs, for example after a cancel or at
 /// its deadline.
 pub async fn wait_for_job_stop(engine: &Engine, sequence: u64) {
-    let mut due = engine.applied.watch_running_jobs();
+    let mut due = engine.applied.watch_due_work_while_jobs_run();
     loop {
         let state = engine.applied.state();
         let clock_us = engine.applied.cluster_time_us();

@@ -35,11 +35,11 @@ pub fn spawn_background_loops(
     raft: &Sender<RaftThreadMessage>,
     ssl_revision: Option<u64>,
 ) {
-    tokio::spawn(task_supervisor::stop_on_panic(
+    tokio::spawn(task_supervisor::exit_on_task_panic(
         "catch-up",
         membership_loop::wait_and_mark_caught_up(engine.clone()),
     ));
-    let snapshots = snapshot_install::fetch_snapshots(
+    let snapshots = snapshot_install::run_snapshot_downloader(
         engine.cluster.clone(),
         engine.data.clone(),
         raft.clone(),
@@ -69,11 +69,11 @@ pub fn spawn_background_loops(
             "certificate-reload",
             served_certificate::reload_on_ssl_changes(engine.clone(), ssl_revision).boxed(),
         ),
-        ("config-file", cluster_yaml::run_config_publisher(engine.clone()).boxed()),
+        ("config-file", cluster_yaml::run_cluster_yaml_publisher(engine.clone()).boxed()),
         ("observations", observation_sender::run_observation_sender(engine.clone()).boxed()),
         ("events", clock_and_problem_events::run_event_detection(engine.clone()).boxed()),
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
-        ("retention", history_retention::enforce_retention(engine.clone()).boxed()),
+        ("retention", history_retention::run_history_retention(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
         ("database-agents", postgres_agent_supervisor::run_database_agents(engine.clone()).boxed()),
         ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use tiebeamd_front::{ApiServer, ListenerHandle};
 
 #[derive(Default)]
-pub struct BucketFsListener(Mutex<Option<(SocketAddr, ListenerHandle)>>);
+pub struct BucketFsHttpListener(Mutex<Option<(SocketAddr, ListenerHandle)>>);
 
 fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
@@ -17,7 +17,7 @@ fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(listener)
 }
 
-impl BucketFsListener {
+impl BucketFsHttpListener {
     /// Opens, moves or closes the listener so that it matches the setting `files.listen`.
     ///
     /// # Errors

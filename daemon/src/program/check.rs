@@ -5,7 +5,7 @@ use crate::background::health::expected_digest_chain_bounds;
 use crate::local::ca;
 use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::NodeKeys;
-use crate::local::node_identity::{Identity, IdentityError};
+use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
 use std::path::Path;
@@ -28,7 +28,7 @@ pub enum DataDirCheckError {
     Folder(#[source] ProcessOrDataDirError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] SnapshotError),
     #[error("the log cannot be read")]
@@ -296,7 +296,7 @@ fn check_for_lost_tail(
     }
     let replayed = OfflineRaftStorage::read(data).and_then(|offline| offline.replay_all());
     let replayed = replayed.map_err(DataDirCheckError::Replay)?;
-    let wrong = history.and_then(|history| history_mismatch(&replayed, history));
+    let wrong = history.and_then(|history| describe_history_log_mismatch(&replayed, history));
     if let Some(what) = &wrong {
         println!("{what}");
     }
@@ -305,7 +305,10 @@ fn check_for_lost_tail(
 
 /// Returns a message if the history has records that replaying the snapshot and the log does not
 /// produce.
-fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> Option<String> {
+fn describe_history_log_mismatch(
+    replayed: &ReplayedState,
+    history: &HistoryVerifyReport,
+) -> Option<String> {
     let chain = replayed.chain_head().index;
     if history.to > chain {
         return Some(format!(

@@ -1,9 +1,9 @@
 //! The errors that keep a node from running.
 
-use crate::background::certificates::served_certificate::ServedCertificateError;
+use crate::background::certificates::served_certificate::ClientListenerTlsLoadError;
 use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::NodeKeyError;
-use crate::local::node_identity::IdentityError;
+use crate::local::node_identity::NodeIdentityFileError;
 use crate::local::settings::SettingsError;
 use crate::state::replica_threads::RaftReplicaError;
 use nix::unistd::{Uid, User};
@@ -26,7 +26,7 @@ pub enum DaemonRunError {
          node_remove it on another one, then tiebeamd join. Only for a new cluster: tiebeamd init",
         .0.display()
     )]
-    Identity(PathBuf, #[source] IdentityError),
+    Identity(PathBuf, #[source] NodeIdentityFileError),
     /// A file in the data directory belongs to another user.
     #[error(
         "{} belongs to {owner}, and the daemon runs as {own}. As root, run: chown -R {own} {}",
@@ -54,7 +54,7 @@ pub enum DaemonRunError {
     Keys(#[source] NodeKeyError),
     /// The certificates cannot be used.
     #[error("the certificates cannot be used")]
-    Certificates(#[source] ServedCertificateError),
+    Certificates(#[source] ClientListenerTlsLoadError),
     /// Snapshot or log cannot be used.
     #[error("the replicated state cannot be recovered")]
     Replica(#[source] RaftReplicaError),
@@ -105,7 +105,7 @@ fn user_name(uid: Uid) -> String {
 impl DaemonRunError {
     /// Replaces a permission error with an ownership error if another user owns a file in `data`.
     #[must_use]
-    pub fn diagnose_wrong_owner(self, data: &Path) -> DaemonRunError {
+    pub fn refine_with_ownership_error(self, data: &Path) -> DaemonRunError {
         let mut causes =
             std::iter::successors(Some(&self as &dyn Error), |error| (*error).source());
         let is_denied = causes.any(|cause| {

@@ -133,7 +133,7 @@ impl DaemonApiService for DamagedNodeService {
         None
     }
 
-    fn confirm_master(&self) -> BoxFuture<'static, bool> {
+    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool> {
         Box::pin(async { false })
     }
 

@@ -77,7 +77,7 @@ pub enum DevClusterError {
     Password(#[source] keys::NodeKeyError),
     /// A node's folder has no identity that can be read.
     #[error("a node's directory cannot be used")]
-    Identity(#[source] node_identity::IdentityError),
+    Identity(#[source] node_identity::NodeIdentityFileError),
     /// The first node could not be made.
     #[error("tiebeamd init failed")]
     Init,
@@ -116,7 +116,7 @@ struct DevClusterFolder {
 impl DevClusterFolder {
     /// Keeps the temporary directory if a node did not start, because the error points to the
     /// node's log there.
-    fn keep_if_not_ready(&mut self, error: &DevClusterError) {
+    fn keep_if_node_failed_to_start(&mut self, error: &DevClusterError) {
         self.temporary &= !matches!(error, DevClusterError::NotReady(_));
     }
 }
@@ -193,7 +193,7 @@ pub fn run_dev_cluster(options: &DevClusterOptions) -> Result<ExitCode, DevClust
     }
     cluster
         .start_all_nodes(options)
-        .inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
+        .inspect_err(|error| cluster.folder.keep_if_node_failed_to_start(error))?;
     if let Some(name) = &options.database {
         cluster.add_database(name)?;
     } else if has_postgres {
@@ -254,7 +254,7 @@ fn node_address(options: &DevClusterOptions, id: u32) -> Result<SocketAddr, DevC
 
 /// Returns `PATH` with this executable's directory appended, so that a `tiebeam` binary in that
 /// directory is found without being installed.
-fn path_with_executable_folder() -> OsString {
+fn path_env_with_executable_dir() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(executable_folder());
     std::env::join_paths(folders).unwrap_or(path)
@@ -500,7 +500,7 @@ impl DevCluster {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", command])
-            .env("PATH", path_with_executable_folder())
+            .env("PATH", path_env_with_executable_dir())
             .env("TIEBEAM_URL", self.first_node_url())
             .env("TIEBEAM_MEMBERS", self.node_urls())
             .env("TIEBEAM_CA", self.ca_file())
@@ -537,7 +537,7 @@ mod tests {
         let ends_with = |error: DevClusterError| {
             std::fs::create_dir_all(&path).expect("a folder");
             let mut folder = DevClusterFolder { path: path.clone(), temporary: true };
-            folder.keep_if_not_ready(&error);
+            folder.keep_if_node_failed_to_start(&error);
             drop(folder);
             path.exists()
         };

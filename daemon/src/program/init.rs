@@ -6,7 +6,7 @@ use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{NodeKeyError, NodeKeys};
-use crate::local::node_identity::{self, Identity, IdentityError};
+use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
@@ -62,7 +62,7 @@ pub enum InitError {
     Certificates(#[source] CaError),
     /// The identity cannot be written.
     #[error("the identity cannot be written")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
     /// A file cannot be written.
     #[error("the settings cannot be written")]
     Write(#[source] DurableFileWriteError),

@@ -228,7 +228,7 @@ fn run_restore(args: RestoreArguments) -> Result<(), Error> {
     if let count @ 1.. = state.api_tokens.len() {
         println!("API tokens: {count}. One that was revoked since the backup works again");
     }
-    let store = tiebeamd_store::file_store::FileStore::new(&options.data);
+    let store = tiebeamd_store::file_store::FirmwareAndBucketFileStore::new(&options.data);
     let lacking =
         state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());
     if let count @ 1.. = lacking.count() {

@@ -16,7 +16,7 @@ use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decode_change};
+use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decode_member_change};
 use tiebeam_replica::raft_log::{self, RaftLogCorruption, RaftLogError, RecoveredRaftLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
@@ -235,7 +235,7 @@ impl OfflineRaftStorage {
     }
 
     fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
-        let mut replayed = self.load_snapshot_up_to(index)?;
+        let mut replayed = self.load_snapshot_at_or_before(index)?;
         let oldest = replayed.state.applied;
         let floor = self.log.floor.index;
         if oldest < index && oldest < floor {
@@ -253,7 +253,10 @@ impl OfflineRaftStorage {
     }
 
     /// Loads the newest intact snapshot at or below `index`.
-    fn load_snapshot_up_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
+    fn load_snapshot_at_or_before(
+        &self,
+        index: u64,
+    ) -> Result<ReplayedState, OfflineStateLoadError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
         let newest = self.newest.meta.position.index;
@@ -312,7 +315,7 @@ impl ReplayedState {
             EntryKind::Empty => (None, None),
             EntryKind::Normal => (None, Some(decoded(&entry.payload)?)),
             EntryKind::Conf => {
-                let (change, context) = decode_change(&entry.payload)
+                let (change, context) = decode_member_change(&entry.payload)
                     .map_err(|source| OfflineStateLoadError::Change { index, source })?;
                 (Some(role_after_conf_change(change)), Some(decoded(&context)?))
             }

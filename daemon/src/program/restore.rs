@@ -9,8 +9,8 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
-use crate::local::keys::{ClusterKeys, NodeKeyError, NodeKeys};
-use crate::local::node_identity::{self, Identity, IdentityError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError, NodeKeys};
+use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
@@ -128,7 +128,7 @@ pub enum RestoreError {
     Replica(#[source] RaftRecoveryError),
     /// The identity cannot be written.
     #[error("the identity cannot be written")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
 }
 
 impl From<BackupFileError> for RestoreError {
@@ -188,7 +188,7 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     extract_history_and_files(data, &backup)?;
     let new = build_restore_params(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
-    let new_records = state.restart_as_single_node(&new).map_err(RestoreError::Config)?;
+    let new_records = state.reset_to_single_node_cluster(&new).map_err(RestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
@@ -285,7 +285,7 @@ fn write_keys_and_certificates(
 ) -> Result<(NodeKeys, bool), RestoreError> {
     let (cluster, ca_key) = match opened {
         Some(opened) => (opened.cluster, opened.ca_key),
-        None => (ClusterKeys::generate().map_err(RestoreError::Keys)?, None),
+        None => (ClusterKeyRingHandle::generate().map_err(RestoreError::Keys)?, None),
     };
     let certificate = backup
         .read_entry(archive_format::CA)?

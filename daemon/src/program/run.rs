@@ -19,7 +19,7 @@ use crate::local::settings::Settings;
 use crate::local::wall_clock::wall_now;
 use crate::pipeline::leadership_transfer;
 use crate::program::background_tasks;
-use crate::program::bucketfs_listener::BucketFsListener;
+use crate::program::bucketfs_listener::BucketFsHttpListener;
 use crate::program::daemon_run_error::DaemonRunError;
 use crate::program::damaged_mode::DamagedNodeService;
 use crate::program::startup;
@@ -55,7 +55,7 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 /// # Errors
 /// See [`DaemonRunError`].
 pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
-    run_node(data, flags).map_err(|error| error.diagnose_wrong_owner(data))
+    run_node(data, flags).map_err(|error| error.refine_with_ownership_error(data))
 }
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
@@ -123,7 +123,7 @@ async fn serve_until_shutdown(
     let settings = engine.settings.load_full();
     start_firmware_server(&engine).await?;
     let listening = start_listeners(&engine.data, &settings, &engine.tls, &front).await?;
-    let bucketfs = BucketFsListener::default();
+    let bucketfs = BucketFsHttpListener::default();
     bucketfs.rebind_if_address_changed(&engine, &front).await?;
     record_startup_event(&engine);
     background_tasks::spawn_background_loops(&engine, &node.raft, ssl_revision);
@@ -131,7 +131,7 @@ async fn serve_until_shutdown(
     signals
         .wait_for_shutdown(async || reload_settings(&engine, &flags, &bucketfs, &front).await)
         .await;
-    announce_stop(&engine);
+    report_clean_shutdown(&engine);
     listening.iter().for_each(ListenerHandle::close);
     bucketfs.close();
     // Transfer leadership while the peers are still connected. In-flight calls need the peer
@@ -164,7 +164,7 @@ fn announce_ready(engine: &Arc<Engine>) {
 }
 
 /// Reports a clean stop to systemd, the history and the peers.
-fn announce_stop(engine: &Engine) {
+fn report_clean_shutdown(engine: &Engine) {
     notify_systemd("STOPPING=1");
     last_run::record_clean_stop();
     observation_sender::spool_event(
@@ -419,7 +419,7 @@ impl DaemonSignals {
 async fn reload_settings(
     engine: &Engine,
     flags: &[(&str, String)],
-    bucketfs: &BucketFsListener,
+    bucketfs: &BucketFsHttpListener,
     front: &ApiServer,
 ) {
     let new = match Settings::load(&engine.data, std::env::vars_os(), flags) {

@@ -81,7 +81,7 @@ pub fn assemble_node(
     let (members, parts) = startup.connect_peers(&stored, &applied)?;
     let node = startup.start_node(stored, host, applied, members, parts)?;
     let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
-    tokio::spawn(task_supervisor::stop_on_panic("command-cleanup", cleanup));
+    tokio::spawn(task_supervisor::exit_on_task_panic("command-cleanup", cleanup));
     Ok(node)
 }
 
@@ -92,7 +92,7 @@ struct DaemonStartupBuilder {
 }
 
 /// The peer connections, and the channels between them and raft.
-struct PeerNetwork {
+struct PeerNetworkComponents {
     cluster: Arc<ClusterHandle>,
     peer_handler: Arc<PeerHandler>,
     tls: Arc<PeerTls>,
@@ -102,12 +102,13 @@ struct PeerNetwork {
 impl DaemonStartupBuilder {
     fn open_storage(
         &self,
-    ) -> Result<(NodeStorage, LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError> {
+    ) -> Result<(RecoveredNodeStorage, LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError>
+    {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal, which has thousands of small files, in parallel with the
             // snapshot, the log and the history.
             let host = scope.spawn(|| open_command_runner(&self.data, &self.settings));
-            (NodeStorage::open(&self.data, &self.identity), host.join())
+            (RecoveredNodeStorage::open(&self.data, &self.identity), host.join())
         });
         let stored = stored?;
         let (host, found) = host.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -116,9 +117,9 @@ impl DaemonStartupBuilder {
 
     fn connect_peers(
         &self,
-        stored: &NodeStorage,
+        stored: &RecoveredNodeStorage,
         applied: &Arc<AppliedStatePublisher>,
-    ) -> Result<(PeerNetwork, RaftReplicaDependencies), DaemonRunError> {
+    ) -> Result<(PeerNetworkComponents, RaftReplicaDependencies), DaemonRunError> {
         let queue = channel();
         let (role, role_receiver) = watch::channel(RaftLeadershipView::default());
         let cluster = Arc::new(ClusterHandle::new(
@@ -147,15 +148,15 @@ impl DaemonStartupBuilder {
             queue,
             role,
         };
-        Ok((PeerNetwork { cluster, peer_handler, tls, end }, parts))
+        Ok((PeerNetworkComponents { cluster, peer_handler, tls, end }, parts))
     }
 
     fn start_node(
         self,
-        NodeStorage { keys, recovered, alone, history }: NodeStorage,
+        RecoveredNodeStorage { keys, recovered, alone, history }: RecoveredNodeStorage,
         host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
-        members: PeerNetwork,
+        members: PeerNetworkComponents,
         parts: RaftReplicaDependencies,
     ) -> Result<RunningNodeComponents, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
@@ -174,7 +175,9 @@ impl DaemonStartupBuilder {
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
-            file_store: Arc::new(tiebeamd_store::file_store::FileStore::new(&data)),
+            file_store: Arc::new(tiebeamd_store::file_store::FirmwareAndBucketFileStore::new(
+                &data,
+            )),
             pending_files: Default::default(),
             codes: Default::default(),
             database_statuses: Default::default(),
@@ -211,21 +214,21 @@ impl DaemonStartupBuilder {
             identity,
         });
         members.peer_handler.attach_engine(&engine);
-        start_apply_progress_reports(&engine, jobs_waiting);
+        start_load_and_progress_tracking(&engine, jobs_waiting);
         let peers_end = members.end;
         Ok(RunningNodeComponents { engine, replica, history, job_files, raft, alone, peers_end })
     }
 }
 
-struct NodeStorage {
+struct RecoveredNodeStorage {
     keys: Arc<NodeKeys>,
     recovered: RecoveredReplica,
     alone: bool,
     history: RunningHistoryStore,
 }
 
-impl NodeStorage {
-    fn open(data: &Path, identity: &Identity) -> Result<NodeStorage, DaemonRunError> {
+impl RecoveredNodeStorage {
+    fn open(data: &Path, identity: &Identity) -> Result<RecoveredNodeStorage, DaemonRunError> {
         let keys = Arc::new(NodeKeys::load(data).map_err(DaemonRunError::Keys)?);
         let recovered = RecoveredReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
@@ -241,7 +244,7 @@ impl NodeStorage {
         };
         let history = RunningHistoryStore::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
-        Ok(NodeStorage { keys, recovered, alone, history })
+        Ok(RecoveredNodeStorage { keys, recovered, alone, history })
     }
 }
 
@@ -284,11 +287,11 @@ fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<
     commands
 }
 
-fn start_apply_progress_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+fn start_load_and_progress_tracking(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     background_tasks::spawn_supervised(
         engine,
         "load",
-        membership_loop::defer_background_work_under_load(engine.clone(), jobs_waiting),
+        membership_loop::defer_job_files_while_applying(engine.clone(), jobs_waiting),
     );
     membership_loop::install_progress_report_hook(engine);
 }
@@ -318,7 +321,9 @@ fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError
     let own = |name: &str| {
         let read = ca::read_certificate(data, name);
         read.map_err(|error| {
-            DaemonRunError::Certificates(served_certificate::ServedCertificateError::Read(error))
+            DaemonRunError::Certificates(served_certificate::ClientListenerTlsLoadError::Read(
+                error,
+            ))
         })
     };
     let node = own(ca::NODE_CERTIFICATE)?;
@@ -351,7 +356,7 @@ fn new_authenticator(
     identity: &Identity,
     keys: &Arc<NodeKeys>,
     applied: &Arc<AppliedStatePublisher>,
-    members: &PeerNetwork,
+    members: &PeerNetworkComponents,
     observations: &Arc<ObservationSpool>,
 ) -> Result<Authenticator, DaemonRunError> {
     let cluster_id = identity.cluster_id.clone();

@@ -18,7 +18,7 @@ use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::PublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::bucket_request::{BucketError, BucketReply, BucketRequest, UploadBody};
+use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, BucketRequest, UploadBody};
 use tiebeamd_front::service_trait::{
     API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
     MasterHostAndName, MasterLocation, NodeJoinHttpRequest, RequestCredentials, RpcCallContext,
@@ -46,7 +46,7 @@ pub(super) async fn log_in(
     match engine.auth.login(credentials, &format_request_source(source)).await {
         Ok(login) => {
             store_rehashed_password(&engine, &login).await;
-            login_validity::note_api_token_use(&engine, &login.caller);
+            login_validity::record_api_token_use(&engine, &login.caller);
             Ok(Arc::new(login.caller))
         }
         Err(auth::LoginDenied::Busy) => Err(LoginError::NoMaster),
@@ -119,7 +119,7 @@ impl DaemonApiService for ClientRpcService {
         true
     }
 
-    fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
+    fn can_answer_without_master(&self, method: &str, params: &Params) -> bool {
         crate::service::masterless_what_happened::is_what_happened_call(method, params)
             && self.master_location() == MasterLocation::NoMaster
     }
@@ -194,7 +194,7 @@ impl DaemonApiService for ClientRpcService {
             || call.source == LoginSourceAddress::Unix
             || call.facts.protocol == API_V1_PROTOCOL
             || call.facts.path == tiebeamd_front::web_console::RPC
-            || self.can_answer_locally(&method, &params);
+            || self.can_answer_without_master(&method, &params);
         Box::pin(async move {
             if class != RpcMethodPlacement::Master || !may_forward {
                 return rpc_methods::dispatch_call(engine, call, &method, params).await;
@@ -225,7 +225,7 @@ impl DaemonApiService for ClientRpcService {
         &self,
         request: BucketRequest,
         body: &'a mut UploadBody,
-    ) -> BoxFuture<'a, Result<BucketReply, BucketError>> {
+    ) -> BoxFuture<'a, Result<BucketReply, BucketHttpError>> {
         Box::pin(super::buckets::handle_request(self.0.clone(), request, body))
     }
 
@@ -239,7 +239,7 @@ impl DaemonApiService for ClientRpcService {
         Some(MasterHostAndName { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
     }
 
-    fn confirm_master(&self) -> BoxFuture<'static, bool> {
+    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool> {
         let engine = self.0.clone();
         Box::pin(async move {
             // A quorum must confirm the leadership within one election timeout.

@@ -253,7 +253,9 @@ async fn forward_once(
     let answered = async {
         let answer = match peers.request(master, sent).await {
             Ok(answer) => answer,
-            Err(error) if error.is_unsent() => return CallForwardingOutcome::Unsent,
+            Err(error) if error.is_request_definitely_unsent() => {
+                return CallForwardingOutcome::Unsent;
+            }
             Err(_) => return CallForwardingOutcome::Lost,
         };
         let read =

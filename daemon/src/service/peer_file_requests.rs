@@ -23,10 +23,10 @@ pub(super) async fn route_request(
         }
         (&Method::GET, ["file", digest, at]) => serve_chunk(&engine, FILE_ROUTE, digest, at).await,
         (&Method::POST, ["file-store"]) => fetch_uploaded_file(engine, from, body).await,
-        (&Method::POST, ["file-copy"]) => sync_changed_file(&engine, body).await,
+        (&Method::POST, ["file-copy"]) => handle_file_sync_request(&engine, body).await,
         (&Method::GET, ["has-all-files"]) => has_all_files(&engine).await,
         (&Method::GET, ["plugin-user", plugin]) => {
-            let user = crate::pipeline::plugin_command::plugin_user(&engine, plugin);
+            let user = crate::pipeline::plugin_command::plugin_system_user(&engine, plugin);
             plain_response(StatusCode::OK, serde_json::json!(user).to_string())
         }
         _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
@@ -67,10 +67,10 @@ async fn has_all_files(engine: &Engine) -> PeerResponse {
     plain_response(StatusCode::OK, fetch::has_all_files(engine).await.to_string())
 }
 
-async fn sync_changed_file(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
+async fn handle_file_sync_request(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {
     let Ok(request) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    upload_replication::sync_path_after_job(engine, &request).await;
+    upload_replication::sync_path_once_job_applied(engine, &request).await;
     plain_response(StatusCode::OK, Bytes::new())
 }

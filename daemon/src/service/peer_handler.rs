@@ -153,7 +153,7 @@ async fn route_peer_request(
         }
         (&Method::GET, ["debug", from, to]) => serve_debug_bundle(&engine, from, to).await,
         (&Method::POST, ["output"]) => serve_live_output(&engine, &body).await,
-        (&Method::POST, ["survey"]) => handle_probe_request(&engine, from, &body).await,
+        (&Method::POST, ["survey"]) => handle_device_probe_request(&engine, from, &body).await,
         (&Method::GET, ["printed", job, key, at]) if engine.cluster.is_following(from.raft_id) => {
             let own = engine.identity.node_id;
             let at = at.parse().unwrap_or(0);
@@ -179,7 +179,7 @@ async fn route_peer_request(
         (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
         (&Method::GET, ["ping"]) => plain_response(StatusCode::OK, Bytes::new()),
         (&Method::GET, ["time-left", job, key]) => {
-            serve_device_request_deadline(&engine, job, key).await
+            serve_device_request_time_left(&engine, job, key).await
         }
         (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
@@ -275,7 +275,7 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
         Ok(Body::CommandEnded(ended)) if ended.record.node == from.node => {
             Body::CommandEnded(ended)
         }
-        Ok(Body::Notice(notice)) if notice.node() == from.node && notice.is_within_limits() => {
+        Ok(Body::Notice(notice)) if notice.node() == from.node && notice.fits_log_size_limits() => {
             Body::Notice(notice)
         }
         Ok(Body::Told(report)) if report.node == from.node && report.has_valid_file_name() => {
@@ -411,12 +411,12 @@ async fn replicate_command_output(
 /// applied more entries than this node, so this node catches up to the commit index before it
 /// returns false.
 async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
-    if replicate::are_referencing_jobs_known(&engine.applied.state(), refs) {
+    if replicate::are_blob_refs_already_issued(&engine.applied.state(), refs) {
         return true;
     }
     let Ok(index) = engine.proposer.read_index().await else { return false };
     engine.applied.wait_for_index(index).await;
-    replicate::are_referencing_jobs_known(&engine.applied.state(), refs)
+    replicate::are_blob_refs_already_issued(&engine.applied.state(), refs)
 }
 
 /// Serves this node's diagnostic data for the cluster's support archive.
@@ -445,7 +445,7 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     let Ok(wanted) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    match crate::pipeline::live_output::read_local_tail(engine, &wanted).await {
+    match crate::pipeline::live_output::read_local_output_tail(engine, &wanted).await {
         Some(live) => plain_response(StatusCode::OK, serde_json::to_vec(&live).unwrap_or_default()),
         None => error_response(StatusCode::NOT_FOUND, "no such command runs here"),
     }
@@ -453,7 +453,7 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
 
 /// Runs a read-only probe request against devices. Only the master may send the request, because
 /// the master has checked the caller's rights.
-async fn handle_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+async fn handle_device_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     if !engine.cluster.is_following(from.raft_id) {
         return error_response(StatusCode::FORBIDDEN, "only the master may request probes");
     }
@@ -465,8 +465,8 @@ async fn handle_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> Pee
 }
 
 /// Responds with the microseconds left until the deadline for sending a request to a device.
-async fn serve_device_request_deadline(engine: &Engine, job: &str, key: &str) -> PeerResponse {
-    match crate::pipeline::device_request_deadline::remaining_time_on_master(
+async fn serve_device_request_time_left(engine: &Engine, job: &str, key: &str) -> PeerResponse {
+    match crate::pipeline::device_request_deadline::remaining_send_time_if_master(
         engine,
         (job.parse().unwrap_or(0), key),
     )

@@ -182,7 +182,7 @@ impl AppliedStatePublisher {
     /// Like `watch_due_work`, but notifies only while some job is running, or still holds locks
     /// because its outcome is unknown. One more notification follows when the last such job is
     /// gone.
-    pub fn watch_running_jobs(&self) -> watch::Receiver<u64> {
+    pub fn watch_due_work_while_jobs_run(&self) -> watch::Receiver<u64> {
         self.running.subscribe()
     }
 
@@ -411,7 +411,7 @@ mod tests {
         let applied = AppliedStatePublisher::new(state.clone());
         applied.notify_work_due();
         let mut cluster = applied.watch_cluster_changes();
-        let mut running = applied.watch_running_jobs();
+        let mut running = applied.watch_due_work_while_jobs_run();
         let mut woken = |state: &State| {
             applied.publish(state.clone());
             applied.notify_work_due();

@@ -25,7 +25,7 @@ use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::{State, live_job};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
-use tiebeam_replica::membership::{RaftMemberChange, decode_change};
+use tiebeam_replica::membership::{RaftMemberChange, decode_member_change};
 use tiebeam_replica::{EntryKind, RaftLogEntry};
 use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::{oneshot, watch};
@@ -170,7 +170,7 @@ impl RaftEntryApplier {
                 Some(&decoded)
             }
             (None, EntryKind::Conf) => {
-                let context = decode_change(&entry.payload).map(|(_, context)| context);
+                let context = decode_member_change(&entry.payload).map(|(_, context)| context);
                 decoded = decode_proposal(entry.index, &context.unwrap_or_default());
                 Some(&decoded)
             }
@@ -279,7 +279,7 @@ fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;
     }
-    Some(match decode_change(&entry.payload) {
+    Some(match decode_member_change(&entry.payload) {
         Ok((RaftMemberChange::AddVoter(id), _)) => (id, MemberRole::Voter),
         Ok((RaftMemberChange::AddLearner(id), _)) => (id, MemberRole::Learner),
         Ok((RaftMemberChange::Remove(id), _)) => (id, MemberRole::Removed),
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
     use std::time::{Duration, Instant};
     use tiebeam_core::fixture;
-    use tiebeam_core::raft_proposal::{Body, ScheduleJobProposal};
+    use tiebeam_core::raft_proposal::{Body, StartWaitingJobProposal};
     use tiebeam_proto::time::Time;
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
     use tiebeam_replica::snapshot::{list_snapshot_indices, snapshot_path};
@@ -413,7 +413,7 @@ mod tests {
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         fixture::apply_next_entry(
             &mut state,
-            Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }),
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(1) }),
         );
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         let folder = ScratchFolder::new();

@@ -54,7 +54,7 @@ impl JobProgressTracker {
         let update = JobProgressUpdate { percent: update.percent.min(100), ..update };
         let mut progress_log = self.lock_progress_log();
         let last = &mut progress_log.last;
-        last.insert(update.job.clone(), (self.updates_so_far(), update.clone()));
+        last.insert(update.job.clone(), (self.total_update_count(), update.clone()));
         if last.len() > JOBS_MAX {
             let oldest = last.values().map(|(number, _)| *number).min();
             last.retain(|_, (number, _)| Some(*number) != oldest);
@@ -75,7 +75,7 @@ impl JobProgressTracker {
     }
 
     /// The number of updates so far.
-    pub fn updates_so_far(&self) -> u64 {
+    pub fn total_update_count(&self) -> u64 {
         *self.count.borrow()
     }
 
@@ -88,7 +88,7 @@ impl JobProgressTracker {
     /// `consumed` updates. Also returns the current total count.
     pub fn updates_after(&self, consumed: u64) -> (Vec<JobProgressUpdate>, u64) {
         let progress_log = self.lock_progress_log();
-        let count = self.updates_so_far();
+        let count = self.total_update_count();
         let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
         let known = progress_log.updates.len().saturating_sub(new);
         (progress_log.updates.iter().skip(known).cloned().collect(), count)

@@ -14,7 +14,7 @@ use tiebeam_replica::RaftLogWriteBatch;
 use tiebeam_replica::raft_log::RaftLogWriter;
 
 /// A message to the log writer.
-pub enum LogWriterMessage {
+pub enum RaftLogWriterMessage {
     /// Append this batch.
     Append(RaftLogWriteBatch),
     /// Delete the log segments that contain no entry above this index.
@@ -31,7 +31,7 @@ const MERGED_MAX: usize = 8_192;
 /// Processes the queue until the raft thread exits.
 pub fn run_writer_loop(
     mut log: RaftLogWriter<FilesystemRaftDisk>,
-    queue: &Receiver<LogWriterMessage>,
+    queue: &Receiver<RaftLogWriterMessage>,
     raft: &Sender<RaftThreadMessage>,
     metrics: &Arc<NodeMetrics>,
 ) {
@@ -71,23 +71,23 @@ pub fn run_writer_loop(
 /// Merges the batches that queued up during the last sync, so that they share one write and one
 /// sync. Also returns the first message that could not be merged.
 fn merge_queued_appends(
-    first: LogWriterMessage,
-    queue: &Receiver<LogWriterMessage>,
-) -> (LogWriterMessage, Option<LogWriterMessage>) {
-    let LogWriterMessage::Append(mut group) = first else { return (first, None) };
+    first: RaftLogWriterMessage,
+    queue: &Receiver<RaftLogWriterMessage>,
+) -> (RaftLogWriterMessage, Option<RaftLogWriterMessage>) {
+    let RaftLogWriterMessage::Append(mut group) = first else { return (first, None) };
     while group.entries.len() < MERGED_MAX {
         match queue.try_recv() {
-            Ok(LogWriterMessage::Append(next)) if is_contiguous(&group, &next) => {
+            Ok(RaftLogWriterMessage::Append(next)) if is_contiguous(&group, &next) => {
                 group.number = next.number;
                 group.hard_state = next.hard_state.or(group.hard_state);
                 group.must_sync |= next.must_sync;
                 group.entries.extend(next.entries);
             }
-            Ok(other) => return (LogWriterMessage::Append(group), Some(other)),
+            Ok(other) => return (RaftLogWriterMessage::Append(group), Some(other)),
             Err(_) => break,
         }
     }
-    (LogWriterMessage::Append(group), None)
+    (RaftLogWriterMessage::Append(group), None)
 }
 
 /// Whether `next` continues `group` without a gap, overwrite or reset.
@@ -112,11 +112,11 @@ fn prepare_spare_segment(log: &mut RaftLogWriter<FilesystemRaftDisk>) -> bool {
 /// Handles one message. Returns false if the writer must exit.
 fn handle_message(
     log: &mut RaftLogWriter<FilesystemRaftDisk>,
-    work: LogWriterMessage,
+    work: RaftLogWriterMessage,
     raft: &Sender<RaftThreadMessage>,
 ) -> bool {
     match work {
-        LogWriterMessage::Append(group) => match log.append(&group) {
+        RaftLogWriterMessage::Append(group) => match log.append(&group) {
             Ok(()) => raft.send(RaftThreadMessage::Persisted(group.number)).is_ok(),
             Err(error) => {
                 let why = report::chain(&error);
@@ -128,7 +128,7 @@ fn handle_message(
                 false
             }
         },
-        LogWriterMessage::Compact(index) => {
+        RaftLogWriterMessage::Compact(index) => {
             if let Err(error) = log.compact_to(index) {
                 let why = report::chain(&error);
                 tracing::warn!(why, "the log cannot be compacted: its old entries are kept");

@@ -1,6 +1,6 @@
 //! This node's raft role and term, as the raft thread publishes them.
 
-use tiebeam_executor::Leadership;
+use tiebeam_executor::LocalLeadershipStatus;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftLeadershipView {
@@ -17,7 +17,7 @@ pub struct RaftLeadershipView {
 impl RaftLeadershipView {
     /// Returns the leader flag and the term, from which the executor decides whether this node is
     /// the master.
-    pub fn leadership(&self) -> Leadership {
-        Leadership { is_leader: self.leads, term: self.term }
+    pub fn leadership(&self) -> LocalLeadershipStatus {
+        LocalLeadershipStatus { is_leader: self.leads, term: self.term }
     }
 }

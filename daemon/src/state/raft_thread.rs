@@ -10,7 +10,7 @@ mod snapshot_offers;
 mod tests;
 
 use super::entry_cache_budget::{RaftEntryCacheBudget, is_sole_member};
-use super::log_writer::LogWriterMessage;
+use super::log_writer::RaftLogWriterMessage;
 use super::proposal_queue::ProposalQueue;
 use super::{ApplyThreadMessage, CommittedEntryBatch, ProposalWaiter, exit_fatally};
 use crate::state::metrics::NodeMetrics;
@@ -115,7 +115,7 @@ pub trait RaftPeerSender: Send + Sync {
     fn is_serving_snapshot(&self, index: u64) -> bool;
     /// Whether a client call is waiting for the members to apply an entry. If so, the commit index
     /// is sent to the members without delay.
-    fn is_commit_awaited(&self) -> bool;
+    fn has_caller_awaiting_commit(&self) -> bool;
 }
 
 /// A leader's snapshot message, withheld from the raft node until the snapshot is downloaded.
@@ -173,7 +173,7 @@ pub struct RaftThreadOptions {
 /// The state of the raft thread, which owns the raft node.
 pub struct RaftThread {
     node: RaftNode,
-    to_log: Sender<LogWriterMessage>,
+    to_log: Sender<RaftLogWriterMessage>,
     to_apply: SyncSender<ApplyThreadMessage>,
     role: watch::Sender<RaftLeadershipView>,
     outbox: Arc<dyn RaftPeerSender>,
@@ -213,7 +213,7 @@ impl RaftThread {
     /// Creates the thread's state for `node`.
     pub fn new(
         node: RaftNode,
-        to_log: Sender<LogWriterMessage>,
+        to_log: Sender<RaftLogWriterMessage>,
         to_apply: SyncSender<ApplyThreadMessage>,
         role: watch::Sender<RaftLeadershipView>,
         outbox: Arc<dyn RaftPeerSender>,
@@ -317,7 +317,7 @@ impl RaftThread {
 
     fn propose_queued(&mut self) {
         let mut taken = std::mem::take(&mut self.taken);
-        self.proposals.drain_into(self.node.accepts_proposals(), &mut taken);
+        self.proposals.drain_into(self.node.is_ready_for_proposal_batch(), &mut taken);
         for proposed in taken.drain(..) {
             let input = self.register_proposal(proposed);
             self.node.receive_input(input);
@@ -328,16 +328,16 @@ impl RaftThread {
     /// Sends the commit index to the members that lack it, once `COMMIT_SEND_DELAY` has passed or a
     /// caller is waiting. Returns whether the index was sent.
     fn send_commit_index(&mut self, now: Instant) -> bool {
-        if self.node.peers_lacking_commit().next().is_none() {
+        if self.node.peers_needing_commit_index().next().is_none() {
             self.commit_send_at = None;
             return false;
         }
         let at = *self.commit_send_at.get_or_insert(now + COMMIT_SEND_DELAY);
-        if now < at && !self.outbox.is_commit_awaited() {
+        if now < at && !self.outbox.has_caller_awaiting_commit() {
             return false;
         }
         self.commit_send_at = None;
-        for to in self.node.peers_lacking_commit().collect::<Vec<_>>() {
+        for to in self.node.peers_needing_commit_index().collect::<Vec<_>>() {
             self.node.receive_input(RaftNodeInput::SendCommit { to });
         }
         true
@@ -387,7 +387,7 @@ impl RaftThread {
             RaftThreadMessage::Message { from, bytes } => return self.on_peer_message(from, bytes),
             RaftThreadMessage::Unreachable(peer) => {
                 if self.offered.contains_key(&peer) {
-                    self.reoffer_snapshot(peer, Instant::now());
+                    self.allow_snapshot_reoffer(peer, Instant::now());
                 }
                 RaftNodeInput::Unreachable { peer }
             }
@@ -442,7 +442,7 @@ impl RaftThread {
                 index: self.entry_cache.clamp_to_eviction_floor(index),
             });
             // The send fails only when the node is stopping.
-            let _ = self.to_log.send(LogWriterMessage::Compact(index));
+            let _ = self.to_log.send(RaftLogWriterMessage::Compact(index));
         }
         self.metrics
             .log_held_back
@@ -497,7 +497,7 @@ impl RaftThread {
                 if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
                     self.outbox.announce_upcoming_message(leader);
                 }
-                let _ = self.to_log.send(LogWriterMessage::Append(group));
+                let _ = self.to_log.send(RaftLogWriterMessage::Append(group));
             }
             RaftNodeOutput::Send(messages) => self.send_to_peers(&messages),
             RaftNodeOutput::Proposed { ticket, position: mark } => {

@@ -16,7 +16,7 @@ fn exit_on_task_failure(name: &str, why: &dyn std::error::Error) -> ! {
 }
 
 /// Runs a task that may end. A panic in the task stops the node.
-pub async fn stop_on_panic(name: &'static str, task: impl Future<Output = ()>) {
+pub async fn exit_on_task_panic(name: &'static str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         exit_on_task_failure(name, &PanicError::from(panic));
     }
@@ -28,7 +28,7 @@ pub async fn supervise_until_stopped(
     stop: CancellationToken,
     task: impl Future<Output = ()>,
 ) {
-    stop_on_panic(name, task).await;
+    exit_on_task_panic(name, task).await;
     if !stop.is_cancelled() {
         exit_on_task_failure(name, &TaskEndedEarlyError);
     }

@@ -34,7 +34,7 @@ fn remove_entry(path: &Path) -> io::Result<()> {
     }
 }
 
-fn is_real_directory(path: &Path) -> bool {
+fn is_non_symlink_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }
 
@@ -53,13 +53,14 @@ impl BucketCopyDirectory {
         BucketCopyDirectory(files_folder.join("buckets"))
     }
 
-    pub fn copy_path(&self, path: &str) -> PathBuf {
+    pub fn path_of_copy(&self, path: &str) -> PathBuf {
         self.0.join(path)
     }
 
     /// Whether this bucket's directory exists, inside a folder that Tiebeam created.
     pub fn has_bucket(&self, name: &str) -> bool {
-        is_real_directory(&self.0.join(INCOMING)) && is_real_directory(&self.0.join(name))
+        is_non_symlink_directory(&self.0.join(INCOMING))
+            && is_non_symlink_directory(&self.0.join(name))
     }
 
     pub fn has_private_bucket(&self, name: &str) -> bool {
@@ -71,8 +72,8 @@ impl BucketCopyDirectory {
     ///
     /// # Errors
     /// The folder has files that Tiebeam did not put there, or the disk failed.
-    fn create_if_unused(&self) -> io::Result<()> {
-        if is_real_directory(&self.0.join(INCOMING)) {
+    fn create_or_reject_foreign_dir(&self) -> io::Result<()> {
+        if is_non_symlink_directory(&self.0.join(INCOMING)) {
             return Ok(());
         }
         if read_dir_ignoring_errors(&self.0).next().is_some() {
@@ -92,7 +93,7 @@ impl BucketCopyDirectory {
         if is_public_by_name.is_empty() && !self.0.join(INCOMING).exists() {
             return Ok(());
         }
-        self.create_if_unused()?;
+        self.create_or_reject_foreign_dir()?;
         for (name, is_public) in is_public_by_name {
             let mode = if *is_public { PUBLIC_MODE } else { PRIVATE_MODE };
             force_directory_with_mode(&self.0.join(name.as_ref()), mode)?;
@@ -134,8 +135,8 @@ impl BucketCopyDirectory {
         crash_point("file.copy.before");
         let parents = self.parent_directories(path);
         parents.iter().try_for_each(|parent| force_directory_with_mode(parent, PUBLIC_MODE))?;
-        let target = self.copy_path(path);
-        if is_real_directory(&target) {
+        let target = self.path_of_copy(path);
+        if is_non_symlink_directory(&target) {
             fs::remove_dir_all(&target)?;
         }
         fs::rename(staged.path(), target)
@@ -144,11 +145,13 @@ impl BucketCopyDirectory {
     /// Removes a copy, and the directories that it leaves empty.
     pub fn remove_copy(&self, path: &str) -> io::Result<()> {
         let parents = self.parent_directories(path);
-        let target = self.copy_path(path);
+        let target = self.path_of_copy(path);
         // Delete nothing if `target` is now a directory, because that directory holds copies of
         // newer files. Also delete nothing if a parent is not a real directory, because a symlink
         // could lead outside the bucket.
-        if !parents.iter().all(|parent| is_real_directory(parent)) || is_real_directory(&target) {
+        if !parents.iter().all(|parent| is_non_symlink_directory(parent))
+            || is_non_symlink_directory(&target)
+        {
             return Ok(());
         }
         remove_entry(&target)?;
@@ -180,10 +183,10 @@ mod tests {
     fn a_folder_with_other_files_is_left_alone() {
         let scratch = ScratchFolder::new();
         let folder = BucketCopyDirectory::in_files_folder(scratch.path());
-        fs::create_dir_all(folder.copy_path("theirs")).unwrap();
+        fs::create_dir_all(folder.path_of_copy("theirs")).unwrap();
         assert!(folder.reconcile_bucket_directories(&[("ml", true)]).is_err());
         folder.reconcile_bucket_directories(&[("ml", true); 0]).unwrap();
-        assert!(folder.copy_path("theirs").exists());
+        assert!(folder.path_of_copy("theirs").exists());
     }
 
     #[test]
@@ -199,9 +202,9 @@ mod tests {
                 folder.rename_staged_copy(&staged, path).unwrap();
             }
             folder.remove_copy(old).unwrap();
-            assert_eq!(fs::read(folder.copy_path(new)).unwrap(), b"bytes");
+            assert_eq!(fs::read(folder.path_of_copy(new)).unwrap(), b"bytes");
         }
-        std::os::unix::fs::symlink(scratch.path(), folder.copy_path("ml/link")).unwrap();
+        std::os::unix::fs::symlink(scratch.path(), folder.path_of_copy("ml/link")).unwrap();
         folder.remove_copy("ml/link/source").unwrap();
         assert!(source.exists());
     }

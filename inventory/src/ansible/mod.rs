@@ -175,7 +175,7 @@ fn set_device_variable(
         "ansible_port" => ColumnTargetDeviceField::SshPort,
         "ansible_user" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
         other => ColumnTargetDeviceField::from_bmc_header(other)
-            .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret(other)),
+            .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret_from_name(other)),
     };
     let reason = match value {
         _ if matches!(field, ColumnTargetDeviceField::Secret(_)) => {

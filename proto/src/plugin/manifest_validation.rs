@@ -20,17 +20,17 @@ const JOBS_MAX: usize = 64;
 /// runs the program.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct ProgramFileProperties {
+pub struct PluginProgramFileProperties {
     is_executable: bool,
     has_windows_line_ends: bool,
 }
 
-impl ProgramFileProperties {
+impl PluginProgramFileProperties {
     /// Inspects a program file. `mode` is its Unix file mode, and `start` is its first bytes, which
     /// must include the first line.
-    pub fn new(mode: u32, start: &[u8]) -> ProgramFileProperties {
+    pub fn new(mode: u32, start: &[u8]) -> PluginProgramFileProperties {
         let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        ProgramFileProperties {
+        PluginProgramFileProperties {
             is_executable: mode & 0o100 != 0,
             has_windows_line_ends: first_line.starts_with(b"#!") && first_line.ends_with(b"\r"),
         }
@@ -39,20 +39,24 @@ impl ProgramFileProperties {
 
 /// A validation error in the manifest. `at` is the path of keys and list indexes to the invalid
 /// value.
-struct ManifestViolation {
+struct PluginManifestViolation {
     at: Vec<String>,
     why: String,
 }
 
-fn require(holds: bool, at: &[&str], why: impl Into<String>) -> Result<(), ManifestViolation> {
+fn require(
+    holds: bool,
+    at: &[&str],
+    why: impl Into<String>,
+) -> Result<(), PluginManifestViolation> {
     let at = || at.iter().map(|key| (*key).to_owned()).collect();
-    holds.then_some(()).ok_or_else(|| ManifestViolation { at: at(), why: why.into() })
+    holds.then_some(()).ok_or_else(|| PluginManifestViolation { at: at(), why: why.into() })
 }
 
 fn prefix_violation_path(
     keys: &[&str],
-    checked: Result<(), ManifestViolation>,
-) -> Result<(), ManifestViolation> {
+    checked: Result<(), PluginManifestViolation>,
+) -> Result<(), PluginManifestViolation> {
     checked.map_err(|mut violation| {
         violation.at.splice(..0, keys.iter().map(|key| (*key).to_owned()));
         violation
@@ -108,7 +112,7 @@ fn check_param(
     job: &PluginJob,
     index: usize,
     param: &PluginParam,
-) -> Result<(), ManifestViolation> {
+) -> Result<(), PluginManifestViolation> {
     let name = &param.name;
     let rule = "a parameter's name has up to 32 lower-case letters, digits and `_`";
     require(is_lowercase_identifier(name, 32, b"_"), &["name"], rule)?;
@@ -123,7 +127,7 @@ fn check_placeholders(
     job: &PluginJob,
     key: &str,
     words: &[String],
-) -> Result<(), ManifestViolation> {
+) -> Result<(), PluginManifestViolation> {
     use PluginParamType::{Dict, Lines, List, Object};
     for (index, word) in words.iter().enumerate() {
         let at = [key, &index.to_string()];
@@ -151,8 +155,8 @@ fn check_placeholders(
 
 fn check_program(
     job: &PluginJob,
-    file: &impl Fn(&str) -> Option<ProgramFileProperties>,
-) -> Result<(), ManifestViolation> {
+    file: &impl Fn(&str) -> Option<PluginProgramFileProperties>,
+) -> Result<(), PluginManifestViolation> {
     let program = job.run.first().map_or("", String::as_str);
     let is_path = !program.is_empty() && !program.contains('{') && is_safe_path(program);
     let rule = "begin with the program: a path in the folder, or an absolute one";
@@ -169,7 +173,7 @@ fn check_program(
     require(found.is_some_and(|found| !found.has_windows_line_ends), &["run"], why)
 }
 
-fn check_job(job: &PluginJob) -> Result<(), ManifestViolation> {
+fn check_job(job: &PluginJob) -> Result<(), PluginManifestViolation> {
     let is_line = !job.summary.trim().is_empty() && !job.summary.contains(char::is_control);
     require(is_line, &["summary"], "the summary is one line")?;
     for (index, param) in job.params.iter().enumerate() {
@@ -208,8 +212,8 @@ fn check_job(job: &PluginJob) -> Result<(), ManifestViolation> {
 impl PluginManifest {
     fn check(
         &self,
-        file: &impl Fn(&str) -> Option<ProgramFileProperties>,
-    ) -> Result<(), ManifestViolation> {
+        file: &impl Fn(&str) -> Option<PluginProgramFileProperties>,
+    ) -> Result<(), PluginManifestViolation> {
         check_plugin_name(&self.name).or_else(|why| require(false, &["name"], why))?;
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
         let is_version =
@@ -240,7 +244,7 @@ impl PluginManifest {
     /// The first fault, with its line.
     pub fn parse(
         bytes: &[u8],
-        file: impl Fn(&str) -> Option<ProgramFileProperties>,
+        file: impl Fn(&str) -> Option<PluginProgramFileProperties>,
     ) -> Result<PluginManifest, YamlError> {
         let top = Place { line: 1, column: 1 };
         let error = |Place { line, column }, reason| YamlError { line, column, reason };
@@ -259,7 +263,7 @@ impl PluginManifest {
             error
         })?;
         let checked = manifest.check(&file);
-        checked.map_err(|ManifestViolation { at, why }| {
+        checked.map_err(|PluginManifestViolation { at, why }| {
             error(find_key_position(&document, &at, top), why)
         })?;
         Ok(manifest)
@@ -276,9 +280,9 @@ mod tests {
 
     fn parse(text: &str) -> Result<PluginManifest, YamlError> {
         PluginManifest::parse(text.as_bytes(), |path| match path {
-            "put" => Some(ProgramFileProperties::new(0o755, b"#!/bin/sh\n\r\n")),
-            "plain" => Some(ProgramFileProperties::new(0o644, b"#!/bin/sh\n")),
-            "dos" => Some(ProgramFileProperties::new(0o755, b"#!/bin/sh\r\n")),
+            "put" => Some(PluginProgramFileProperties::new(0o755, b"#!/bin/sh\n\r\n")),
+            "plain" => Some(PluginProgramFileProperties::new(0o644, b"#!/bin/sh\n")),
+            "dos" => Some(PluginProgramFileProperties::new(0o755, b"#!/bin/sh\r\n")),
             _ => None,
         })
     }

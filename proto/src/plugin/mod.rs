@@ -2,7 +2,7 @@
 
 mod manifest_validation;
 
-pub use manifest_validation::{ProgramFileProperties, check_plugin_name};
+pub use manifest_validation::{PluginProgramFileProperties, check_plugin_name};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -162,7 +162,7 @@ pub enum PluginParamType {
 
 impl PluginJob {
     /// Whether the job runs on one node only, which a `modify` job always does.
-    pub fn runs_once(&self) -> bool {
+    pub fn runs_on_single_node(&self) -> bool {
         self.once || self.kind == PluginJobKind::Modify
     }
 
@@ -185,7 +185,7 @@ impl PluginJob {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
-pub struct ProgramResult {
+pub struct PluginResultFile {
     /// The value to return as the job's output. If it is absent, the output is the text that the
     /// program printed.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,7 +2,7 @@
 
 use super::outages::{Outage, outages};
 use super::rows::{self, shown};
-use super::{Names, Placed, Row, Seen, TimelineRowCounts, change_at_path};
+use super::{Names, Placed, Row, Seen, TimelineRowCounts, narrow_change_to_path};
 use crate::Outcome;
 use crate::record::Change;
 use crate::time::Time;
@@ -97,11 +97,12 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
         return vec![format!("{path} is {value} now; no change of it up to then was found.")];
     };
     let mut answer = format!("{value} since {}: {}.", last.at(), author(last));
-    if let Some(change) = last.change.iter().find_map(|change| change_at_path(change, path)) {
+    if let Some(change) = last.change.iter().find_map(|change| narrow_change_to_path(change, path))
+    {
         let old = change.old.as_ref().map_or_else(|| "nothing".to_owned(), shown);
         let old = if change.path == path { old } else { format!("{} was {old}", change.path) };
         let wrote_it = |one: &&&Seen| {
-            one.change.iter().any(|earlier| change_at_path(earlier, &change.path).is_some())
+            one.change.iter().any(|earlier| narrow_change_to_path(earlier, &change.path).is_some())
         };
         let by = made.iter().skip(1).find(wrote_it).map(|one| format!(": {}", author(one)));
         answer.push_str(&format!(" Before that {old}{}.", by.unwrap_or_default()));
@@ -128,7 +129,7 @@ pub fn touches(change: &Change, path: &str) -> bool {
 /// Describes a node's last outage, the jobs that were running there when it began, and the node's
 /// open problems.
 pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
-    let mut answers = incidents_of_node(node, placed, names);
+    let mut answers = describe_node_incidents(node, placed, names);
     if answers.is_empty() {
         answers.push(format!("{} was there all the time.", super::name_of(names, node)));
     }
@@ -136,11 +137,12 @@ pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
 }
 
 /// Like [`of_node`], but empty if the node had no incident.
-pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
+pub fn describe_node_incidents(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let own = |outage: &Outage| outage.node == node;
     let mut answers = Vec::new();
     if let Some(outage) = outages(placed).into_iter().rfind(own) {
-        let ran = outage.from.into_iter().flat_map(|from| jobs_running_at(placed, node, from));
+        let ran =
+            outage.from.into_iter().flat_map(|from| describe_jobs_running_at(placed, node, from));
         let ran: Vec<String> = ran.collect();
         let cause = match (ran.is_empty(), &outage.why, outage.is_meant) {
             (false, ..) => format!(". Then ran there: {}", ran.join("; ")),
@@ -157,7 +159,11 @@ pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<Str
 }
 
 /// The jobs that had a command running on `node` at time `at`.
-fn jobs_running_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String> {
+fn describe_jobs_running_at(
+    placed: &[Placed],
+    node: u32,
+    at: Time,
+) -> impl Iterator<Item = String> {
     let was_running = move |one: &&Placed| {
         one.seen.job.is_some()
             && one.seen.commands_on(node).any(|command| {
@@ -173,7 +179,7 @@ fn jobs_running_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item
 pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
     vec![
         TimelineRowCounts::from_iter(rows.iter().filter(|row| row.who == user))
-            .sentence_about(user),
+            .summary_sentence_for_user(user),
     ]
 }
 

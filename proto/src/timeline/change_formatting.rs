@@ -9,7 +9,7 @@ use serde_json::Value;
 const CONTEXT_CHARS: usize = 12;
 
 /// Narrows a change to `path`. `None` if the value at the path stays the same.
-pub fn change_at_path(change: &Change, path: &str) -> Option<Change> {
+pub fn narrow_change_to_path(change: &Change, path: &str) -> Option<Change> {
     if !touches(change, path) {
         return None;
     }
@@ -35,8 +35,8 @@ pub fn change_at_path(change: &Change, path: &str) -> Option<Change> {
 }
 
 /// Narrows each of these changes to `path`.
-pub fn changes_at_path(changes: &[Change], path: &str) -> Vec<Change> {
-    changes.iter().filter_map(|change| change_at_path(change, path)).collect()
+pub fn narrow_changes_to_path(changes: &[Change], path: &str) -> Vec<Change> {
+    changes.iter().filter_map(|change| narrow_change_to_path(change, path)).collect()
 }
 
 /// Formats an added or removed value. A user is summarized by id and groups.
@@ -103,7 +103,8 @@ mod tests {
     fn a_change_above_a_path_counts_only_if_the_value_there_differs() {
         let value = Some(json!({"port": 80, "a/b": {"c": 1}}));
         let added = Change { op: ChangeOp::Add, path: "app/lb".into(), old: None, value };
-        let at = |path| change_at_path(&added, path).map(|change| (change.path, change.value));
+        let at =
+            |path| narrow_change_to_path(&added, path).map(|change| (change.path, change.value));
         assert_eq!(at("app/lb/port"), Some(("app/lb/port".into(), Some(json!(80)))));
         assert_eq!(at("app/lb/a~1b/c"), Some(("app/lb/a~1b/c".into(), Some(json!(1)))));
         assert_eq!(at("app"), Some(("app/lb".into(), added.value.clone())));

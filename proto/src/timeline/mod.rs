@@ -13,7 +13,7 @@ mod record_view;
 mod row_counts;
 pub mod rows;
 
-pub use change_formatting::{change_at_path, changes_at_path};
+pub use change_formatting::{narrow_change_to_path, narrow_changes_to_path};
 pub use order::{Placed, in_order};
 pub use record_view::Seen;
 pub use row_counts::TimelineRowCounts;

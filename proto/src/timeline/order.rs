@@ -62,7 +62,7 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
         list.push(Placed { index, time: seen.at(), off_s: 0, log, seen });
     }
     logged.sort_by_key(|one| (one.log, one.seen.is("clock_step"), one.index));
-    move_clock_steps_earlier(&mut logged);
+    move_clock_step_events_earlier(&mut logged);
     let offsets = correct_for_clock_steps(&mut logged, off_us);
     let mut places: Vec<_> =
         observed.into_iter().map(|one| position_local_event(&logged, &offsets, one)).collect();
@@ -82,7 +82,7 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
 /// Moves each event that reports a jump of the master's clock ahead of the records whose timestamps
 /// were taken after the jump. Such records can precede the event in the log, because the master
 /// detects a jump slightly late.
-fn move_clock_steps_earlier(logged: &mut [Placed]) {
+fn move_clock_step_events_earlier(logged: &mut [Placed]) {
     for at in 0..logged.len() {
         if logged[at].seen.clock_step_us().is_some() {
             let noticed = logged[at].time.0;

@@ -30,7 +30,7 @@ pub(super) fn pluralize(count: u64, one: &str, more: &str) -> String {
 impl TimelineRowCounts {
     /// Counts a row.
     pub fn add(&mut self, row: &Row) {
-        self.add_read(row);
+        self.count_read_only_job_row(row);
         match row.kind {
             RowKind::Change => self.changes += row.count,
             RowKind::Act => self.acts += row.count,
@@ -54,7 +54,7 @@ impl TimelineRowCounts {
 
     /// Counts the row of a read-only job. Such a job is never counted as failed, because its
     /// failure only means that it found nothing.
-    pub fn add_read(&mut self, row: &Row) {
+    pub fn count_read_only_job_row(&mut self, row: &Row) {
         self.has_rows = true;
         if row.what == "denied" || row.text.starts_with("declined") {
             self.refused += row.count;
@@ -84,7 +84,7 @@ impl TimelineRowCounts {
     }
 
     /// The counts of one user's rows in a sentence.
-    pub fn sentence_about(&self, user: &str) -> String {
+    pub fn summary_sentence_for_user(&self, user: &str) -> String {
         format!(
             "{user}: {}, {}, {} refused, {}, {}.",
             pluralize(self.changes, "change", "changes"),

@@ -120,7 +120,7 @@ impl<'a> XmlRpcParser<'a> {
                 Event::End(_) => return Ok(XmlToken::Close),
                 Event::Text(text) => return self.validate_text(text.xml10_content()),
                 Event::CData(text) => return self.validate_text(text.xml10_content()),
-                Event::GeneralRef(name) => return self.resolve_reference(&name),
+                Event::GeneralRef(name) => return self.resolve_entity_reference(&name),
                 Event::Comment(_) | Event::PI(_) => {}
                 Event::Decl(_) if first => {}
                 Event::Decl(_) => return Err(self.malformed_error()),
@@ -143,7 +143,7 @@ impl<'a> XmlRpcParser<'a> {
         }
     }
 
-    fn resolve_reference(&self, name: &BytesRef<'_>) -> Result<XmlToken<'a>, XmlError> {
+    fn resolve_entity_reference(&self, name: &BytesRef<'_>) -> Result<XmlToken<'a>, XmlError> {
         let found = if name.is_char_ref() {
             let known = name.resolve_char_ref().ok().flatten().filter(|c| is_xml_char(*c));
             known.ok_or_else(|| XmlError::Character { at: self.offset() })

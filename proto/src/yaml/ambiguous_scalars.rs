@@ -8,7 +8,7 @@ use serde_json::Value;
 impl Node {
     /// Converts all numbers and booleans at and below these JSON pointers to strings with their
     /// original spelling. The label `010` then stays `"010"` and does not become 8.
-    pub fn keep_strings(&mut self, pointers: &[impl AsRef<str>]) {
+    pub fn stringify_scalars_at(&mut self, pointers: &[impl AsRef<str>]) {
         for pointer in pointers {
             let mut names = pointer.as_ref().split('/').skip(1);
             if let Some(node) = names.try_fold(&mut *self, Node::map_value_mut) {
@@ -36,7 +36,11 @@ impl Node {
     /// Returns a warning for each unquoted scalar such as `1e5`, which is a string here but a
     /// number in YAML 1.2. `source` is the input from which this node was parsed. Scalars at and
     /// below the JSON pointers `strings` are expected to be strings and get no warning.
-    pub fn ambiguous_numbers(&self, source: &str, strings: &[impl AsRef<str>]) -> Vec<String> {
+    pub fn warnings_for_ambiguous_numbers(
+        &self,
+        source: &str,
+        strings: &[impl AsRef<str>],
+    ) -> Vec<String> {
         let strings: Vec<&str> = strings.iter().map(AsRef::as_ref).collect();
         let mut found = Vec::new();
         self.collect_number_like_strings(&mut String::new(), &strings, &mut found);
@@ -67,7 +71,7 @@ impl Node {
             return;
         }
         match &self.content {
-            Content::Scalar { value: Ok(Value::String(_)), text } if is_number_like(text) => {
+            Content::Scalar { value: Ok(Value::String(_)), text } if looks_like_float(text) => {
                 found.push((self.place, text));
             }
             Content::Scalar { .. } => {}
@@ -88,7 +92,7 @@ impl Node {
     }
 }
 
-fn is_number_like(word: &str) -> bool {
+fn looks_like_float(word: &str) -> bool {
     word.contains(['e', 'E', '.']) && word.parse::<f64>().is_ok_and(f64::is_finite)
 }
 
@@ -133,7 +137,7 @@ mod tests {
         let text =
             "{labels: {rack: 010, bios: 2.10, gpu: yes, gone: ~}, port: 010, a: {b: [0x1f]}}";
         let mut node = read(text).unwrap().unwrap();
-        node.keep_strings(&["/labels", "/a/b", "/missing/c"]);
+        node.stringify_scalars_at(&["/labels", "/a/b", "/missing/c"]);
         let labels = json!({"rack": "010", "bios": "2.10", "gpu": "yes", "gone": null});
         let expected = json!({"labels": labels, "port": 8, "a": {"b": ["0x1f"]}});
         assert_eq!(node.to_value().unwrap(), expected);
@@ -158,7 +162,8 @@ mod tests {
     #[test]
     fn only_unquoted_values_get_a_warning() {
         let text = "a: 1e5\nb: '1e5'\n1e5: !!str 1e5\nname: [2e3]\nc: [1.0e+5, 08, e5, 1e-3]\n";
-        let warnings = read(text).unwrap().unwrap().ambiguous_numbers(text, &["/name"]);
+        let warnings =
+            read(text).unwrap().unwrap().warnings_for_ambiguous_numbers(text, &["/name"]);
         assert_eq!(
             warnings,
             [

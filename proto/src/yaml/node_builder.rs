@@ -16,7 +16,7 @@ pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError>
     // The limit on the number of values grows with inputs above 1 MiB. Such an input cannot be an
     // untrusted request body. It is a local file of the caller, such as a list of all devices.
     let left = VALUES_MAX.max(text.len() / 8);
-    let mut reader = YamlNodeReader { text, events, anchors: BTreeMap::new(), budget: left };
+    let mut reader = YamlNodeTreeBuilder { text, events, anchors: BTreeMap::new(), budget: left };
     loop {
         match reader.next_event()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
@@ -44,7 +44,7 @@ pub(super) fn duplicate_key_error(name: &str) -> String {
 
 type SpannedEvent<'a> = (Event<'a>, Span);
 
-struct YamlNodeReader<'a> {
+struct YamlNodeTreeBuilder<'a> {
     text: &'a str,
     events: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
@@ -57,7 +57,7 @@ fn span_start(span: &Span) -> Place {
     Place { line: start.line(), column: start.col() + 1 }
 }
 
-impl<'a> YamlNodeReader<'a> {
+impl<'a> YamlNodeTreeBuilder<'a> {
     fn next_event(&mut self) -> Result<SpannedEvent<'a>, YamlError> {
         let event =
             self.events.next_event().unwrap_or_else(|| Ok((Event::StreamEnd, Span::default())));
@@ -168,7 +168,7 @@ impl<'a> YamlNodeReader<'a> {
             }
             let node = self.read_node(event, span, depth + 1)?;
             if is_merge {
-                merged.extend(merged_members(node)?);
+                merged.extend(merge_key_members(node)?);
             } else if names.insert(name.text.clone()) {
                 members.push((name, node));
             } else {
@@ -208,11 +208,11 @@ fn nesting_depth(node: &Node) -> usize {
 }
 
 /// The members that a `<<` merge key contributes from a map or a list of maps.
-fn merged_members(node: Node) -> Result<Vec<(Name, Node)>, YamlError> {
+fn merge_key_members(node: Node) -> Result<Vec<(Name, Node)>, YamlError> {
     match node.content {
         Content::Map(members) => Ok(members),
         Content::List(items) => {
-            let each: Result<Vec<_>, _> = items.into_iter().map(merged_members).collect();
+            let each: Result<Vec<_>, _> = items.into_iter().map(merge_key_members).collect();
             Ok(each?.into_iter().flatten().collect())
         }
         Content::Scalar { .. } => {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::device_action::ActionOnDevice;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_devices::action_request::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -80,7 +80,7 @@ impl SimulatedSite {
     pub fn check_arrival(&mut self, sequence: u64, key: &str) {
         let job = self.state.jobs[&sequence].clone();
         let record = &job.record;
-        let device = job.own_device_action().unwrap().device.as_str();
+        let device = job.direct_device_action().unwrap().device.as_str();
         self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
         let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
@@ -102,7 +102,7 @@ impl SimulatedSite {
     }
 
     /// Checks the job function's own error message, because a cancel replaces it in the record.
-    pub fn check_plan(&mut self, job: u64, plan: &JobPlan) {
+    pub fn check_plan(&mut self, job: u64, plan: &JobReadsWritesAndOutput) {
         let why = plan.error.as_deref().unwrap_or_default();
         let differs = why.contains("code changed") || why.contains("what is recorded as");
         self.require(!differs, format_args!("job {job} ran differently: {why}"));
@@ -117,7 +117,7 @@ impl SimulatedSite {
             let is_dry = job.commands.is_empty() && job.locks.is_empty() && !has_parts;
             return self.require(is_dry, format_args!("the dry run {id} did something"));
         }
-        let Some(aim) = job.own_device_action() else { return };
+        let Some(aim) = job.direct_device_action() else { return };
         let output = record.result.result_output.as_ref();
         let device_result = output.map_or(&Value::Null, |all| &all[&aim.device]);
         let machine = &self.machines[aim.device.as_str()];

@@ -3,9 +3,9 @@
 use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::device_state::DeviceState;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
@@ -147,13 +147,17 @@ impl SimulatedSite {
             (false, false) => "idle",
         };
         let cells = [
-            (DeviceCheck::Slurm, Ok(json!(word))),
-            (DeviceCheck::Reason, Ok(json!(machine.drain))),
+            (DeviceCheckKind::Slurm, Ok(json!(word))),
+            (DeviceCheckKind::Reason, Ok(json!(machine.drain))),
         ];
         DeviceCheckReport { cells: cells.into(), ..DeviceCheckReport::default() }
     }
 
-    fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceCheckReport {
+    fn probe_device(
+        &self,
+        target: &DeviceConnectionTarget,
+        checks: &[DeviceCheckKind],
+    ) -> DeviceCheckReport {
         let state = match self.machines[target.name.as_str()].phase {
             Phase::Up if target.has_liveness_check() => DeviceState::Up,
             Phase::Up => DeviceState::Partly,
@@ -165,19 +169,21 @@ impl SimulatedSite {
         DeviceCheckReport { cells, state: Some(state), ..DeviceCheckReport::default() }
     }
 
-    fn cell(&self, target: &ProbeTarget, check: &DeviceCheck) -> DeviceCheckResult {
+    fn cell(&self, target: &DeviceConnectionTarget, check: &DeviceCheckKind) -> DeviceCheckResult {
         let machine = &self.machines[target.name.as_str()];
         let is_planted = self.plant == Some(ActFault::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
-            (DeviceCheck::Power | DeviceCheck::Bmc, Phase::Unpowered) => {
+            (DeviceCheckKind::Power | DeviceCheckKind::Bmc, Phase::Unpowered) => {
                 Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
             }
-            (DeviceCheck::Power, Phase::Off) => Ok(json!("off")),
-            (DeviceCheck::Power, _) => Ok(json!("on")),
+            (DeviceCheckKind::Power, Phase::Off) => Ok(json!("off")),
+            (DeviceCheckKind::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
-            (DeviceCheck::Ssh | DeviceCheck::Boot, Phase::Up) => Ok(json!(boot.to_string())),
-            (DeviceCheck::Ssh | DeviceCheck::Boot, _) => {
+            (DeviceCheckKind::Ssh | DeviceCheckKind::Boot, Phase::Up) => {
+                Ok(json!(boot.to_string()))
+            }
+            (DeviceCheckKind::Ssh | DeviceCheckKind::Boot, _) => {
                 Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
             }
             _ => Ok(Value::Null),

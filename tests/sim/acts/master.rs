@@ -4,7 +4,7 @@
 use super::clock::SECOND;
 use super::machine::VOTERS;
 use super::site::{Sim, SimulatedSite};
-use super::world::JobWorld;
+use super::world::SimulatedJobEnvironment;
 use serde_json::{Value, json};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
-use tiebeam_core::raft_proposal::{Body, JobPlan, MarkJobsCommittedProposal, ScheduleJobProposal};
+use tiebeam_core::raft_proposal::{
+    Body, JobReadsWritesAndOutput, MarkJobsCommittedProposal, StartWaitingJobProposal,
+};
 use tiebeam_executor::call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome, RedactedParams,
 };
@@ -85,7 +87,7 @@ pub fn run_scheduler(sim: &Sim) {
     let due = site.state.due_jobs();
     let time = Time(0);
     for job in due.schedule {
-        site.apply(Body::Schedule(ScheduleJobProposal { job, time }));
+        site.apply(Body::Schedule(StartWaitingJobProposal { job, time }));
     }
     for (job, _) in due.commit {
         let jobs = vec![job];
@@ -99,14 +101,14 @@ pub fn run_scheduler(sim: &Sim) {
     }
     for job in due.run {
         if site.running_jobs.insert(job) {
-            let world = JobWorld { sim: sim.clone(), job, given_up: Arc::default() };
+            let world = SimulatedJobEnvironment { sim: sim.clone(), job, given_up: Arc::default() };
             sim.clock.spawn(while_leading(world, site.state.term));
         }
     }
 }
 
 /// Runs the job function, and drops it at its current await point when the term changes.
-async fn while_leading(world: JobWorld, term: u64) {
+async fn while_leading(world: SimulatedJobEnvironment, term: u64) {
     let mut work = pin!(run_to_end(&world));
     let leads = || world.sim.site().state.term == term;
     poll_fn(|context| if leads() { work.as_mut().poll(context) } else { Poll::Ready(()) }).await;
@@ -124,7 +126,7 @@ fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobFunctionDriver> {
     Some(JobFunctionDriver::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, NoFaults)))
 }
 
-async fn run_to_end(world: &JobWorld) {
+async fn run_to_end(world: &SimulatedJobEnvironment) {
     let Some(mut run) = begin(&mut world.sim.site(), world.job) else { return };
     loop {
         let plan = match run.replans_exhausted_result() {
@@ -146,7 +148,10 @@ async fn run_to_end(world: &JobWorld) {
     }
 }
 
-async fn plan(world: &JobWorld, run: &mut JobFunctionDriver) -> JobPlan {
+async fn plan(
+    world: &SimulatedJobEnvironment,
+    run: &mut JobFunctionDriver,
+) -> JobReadsWritesAndOutput {
     let job = run.job().clone();
     let view = run.state_seen_by_job().clone();
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
 use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader, SingleEntryJobProposal,
+    Body, JobReadsWritesAndOutput, PlannedStateWrite, Proposal, RaftProposalHeader,
+    SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::Outcome;
@@ -44,8 +45,11 @@ fn add_voter(state: &mut State, node: u32) {
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));
     value["address"] = json!(format!("127.0.0.{node}:20003"));
     let writes = vec![PlannedStateWrite::Set { path: State::node_path(node).to_string(), value }];
-    let plan =
-        JobPlan { writes, error: None, ..JobPlan::unsuccessful(state.revision, Outcome::Ok, "") };
+    let plan = JobReadsWritesAndOutput {
+        writes,
+        error: None,
+        ..JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "")
+    };
     let entry = SingleEntryJobProposal {
         submission: fixture::config_set_submission(state),
         plan,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tiebeam_core::apply_effects::RaftApplyEffect;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal, Proposal, RaftProposalHeader};
 use tiebeam_core::{ApplyResult, State};
-use tiebeam_executor::Leadership;
+use tiebeam_executor::LocalLeadershipStatus;
 use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::crash::SplitMixRng;
@@ -57,8 +57,8 @@ impl SimulatedSite {
         among[self.dice.below(among.len() as u64) as usize]
     }
 
-    pub fn leadership(&self) -> Leadership {
-        Leadership { is_leader: true, term: self.state.term }
+    pub fn leadership(&self) -> LocalLeadershipStatus {
+        LocalLeadershipStatus { is_leader: true, term: self.state.term }
     }
 
     pub fn must_stop(&self, job: u64) -> bool {

@@ -21,27 +21,27 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_steps::{
-    self, CommandIntentOutcome, CommandNodeLiveness, NextCommandStep,
+    self, CommandNodeLiveness, CommandProposalRetryDecision, NextCommandStep,
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
 use tiebeam_jobs::environment_traits::{
     ClusterAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
 };
-use tiebeam_jobs::{CommandRequest, JobError, World};
+use tiebeam_jobs::{CommandRequest, JobEnvironment, JobError};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 
 /// Unlike the daemon's world, this one does not stop a dry run from acting. That exposes a job
 /// function that tries.
 #[derive(Clone)]
-pub struct JobWorld {
+pub struct SimulatedJobEnvironment {
     pub sim: Sim,
     pub job: u64,
     pub given_up: Arc<AtomicBool>,
 }
 
-impl JobWorld {
+impl SimulatedJobEnvironment {
     /// Simulates the latency to or from the log. Sometimes changes the master, because a rerun is
     /// most likely to diverge at this point.
     pub async fn delay_for_log(&self) {
@@ -62,8 +62,8 @@ impl JobWorld {
             ProposalOutcome::Applied(&answer),
             site.leadership(),
         ) {
-            CommandIntentOutcome::RetryIn(_) => Ok(()),
-            CommandIntentOutcome::Refused(refusal) => Err(refusal.into()),
+            CommandProposalRetryDecision::RetryIn(_) => Ok(()),
+            CommandProposalRetryDecision::Refused(refusal) => Err(refusal.into()),
         }
     }
 
@@ -173,7 +173,7 @@ impl JobWorld {
     }
 }
 
-impl stub::StubWorld for JobWorld {
+impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -210,32 +210,32 @@ impl stub::StubWorld for JobWorld {
         Box::pin(self.clone().propose(Body::Acquire(MidJobLockProposal { job: self.job, lock })))
     }
 
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_steps::find_unrequested_logged_command(
-            &World::latest_state(self),
+            &JobEnvironment::latest_state(self),
             self.job,
             asked,
         )
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
-        node_command_steps::recorded_value(&World::latest_state(self), self.job, key)
+        node_command_steps::recorded_value(&JobEnvironment::latest_state(self), self.job, key)
     }
 
     fn record_value(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
         let world = self.clone();
         let key = key.to_owned();
         Box::pin(async move {
-            if World::recorded_value(&world, &key).is_none() {
+            if JobEnvironment::recorded_value(&world, &key).is_none() {
                 let recorded = MemoizedJobValueProposal { job: world.job, key: key.clone(), value };
                 world.clone().propose(Body::Recorded(recorded)).await?;
             }
-            Ok(World::recorded_value(&world, &key).unwrap())
+            Ok(JobEnvironment::recorded_value(&world, &key).unwrap())
         })
     }
 }
 
-impl stub::StubClock for JobWorld {
+impl stub::StubClock for SimulatedJobEnvironment {
     fn now(&self) -> Time {
         Time(0)
     }
@@ -252,7 +252,7 @@ impl stub::StubClock for JobWorld {
     }
 }
 
-impl stub::StubSecrets for JobWorld {
+impl stub::StubSecrets for SimulatedJobEnvironment {
     fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
         Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
     }
@@ -262,7 +262,7 @@ impl stub::StubSecrets for JobWorld {
     }
 }
 
-impl stub::StubCluster for JobWorld {
+impl stub::StubCluster for SimulatedJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         let site = self.sim.site();
         (site.master, site.state.term)
@@ -291,7 +291,7 @@ impl stub::StubCluster for JobWorld {
     }
 }
 
-impl stub::StubDevices for JobWorld {
+impl stub::StubDevices for SimulatedJobEnvironment {
     fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> Later<DevicePollResult> {
         let world = self.clone();
         Box::pin(async move {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    FinishJobProposal, JobPlan, MarkJobsCommittedProposal, RaftProposalHeader, ScheduleJobProposal,
+    FinishJobProposal, JobReadsWritesAndOutput, MarkJobsCommittedProposal, RaftProposalHeader,
+    StartWaitingJobProposal,
 };
 use tiebeam_core::schedules::{RewindSchedulesProposal, ScheduledRun};
 use tiebeam_core::{
@@ -42,12 +43,12 @@ fn time_zone(name: &str) -> Option<TimeZone> {
     TimeZone::get(name).ok()
 }
 
-struct JobWorld {
+struct SimulatedJobEnvironment {
     now: Time,
     job: Option<Arc<Job>>,
 }
 
-impl stub::StubWorld for JobWorld {
+impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -61,7 +62,7 @@ impl stub::StubWorld for JobWorld {
     }
 }
 
-impl stub::StubClock for JobWorld {
+impl stub::StubClock for SimulatedJobEnvironment {
     fn now(&self) -> Time {
         self.now
     }
@@ -71,7 +72,7 @@ impl stub::StubClock for JobWorld {
     }
 }
 
-impl stub::StubSecrets for JobWorld {
+impl stub::StubSecrets for SimulatedJobEnvironment {
     fn seal(&self, _: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         let digest = format!("sha256:{}", self.now.0);
         Ok(SealedSecret { text: seal(value), digest })
@@ -161,7 +162,7 @@ impl Site {
         let declaration = &find_job(name).unwrap().declaration;
         let plan = kwargs.plan.clone().map(|id| {
             let record = self.records.get(&id).ok_or(saved_plans::unknown_plan_error(&id))?;
-            saved_plan_binding::bind_call_to_plan(declaration, &mut kwargs, record)
+            saved_plan_binding::complete_call_from_saved_plan(declaration, &mut kwargs, record)
         });
         let plan = plan.transpose()?;
         let digest = |call: &Value| canonical::hex(&canonical::digest(call));
@@ -183,11 +184,12 @@ impl Site {
         name: &str,
         run: (&str, Params, bool),
         job: Option<Arc<Job>>,
-    ) -> JobPlan {
+    ) -> JobReadsWritesAndOutput {
         let (user, params, dry_run) = run;
-        let world = Arc::new(JobWorld { now: self.now, job });
+        let world = Arc::new(SimulatedJobEnvironment { now: self.now, job });
         let run = Run::new(user.to_owned(), params, Arc::new(self.state.clone()), world);
-        let plan = tiebeam_jobs::run_job_to_plan(find_job(name).unwrap(), run, dry_run);
+        let plan =
+            tiebeam_jobs::run_job_and_build_commit_plan(find_job(name).unwrap(), run, dry_run);
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match std::pin::pin!(plan).poll(&mut context) {
             std::task::Poll::Ready(plan) => plan,
@@ -198,7 +200,7 @@ impl Site {
     fn to_proposal(&self, call: &AdmittedCall) -> Body {
         let commit = |_: &str, _: &[u8]| Ok::<_, Infallible>("sha256:0".to_owned());
         let Ok(shown) = call.redacted_params(&self.state, commit);
-        if !call.try_reserve_single_entry(&self.state, &mut Default::default()) {
+        if !call.try_reserve_single_entry_locks(&self.state, &mut Default::default()) {
             let inputs = Some(seal(&json!(call.params)));
             return Body::Submit(Box::new(call.build_submission(
                 &self.state,
@@ -223,7 +225,7 @@ impl Site {
         loop {
             let due = self.state.due_jobs();
             let body = if let Some(job) = due.schedule.first() {
-                Body::Schedule(ScheduleJobProposal { job: *job, time: self.now })
+                Body::Schedule(StartWaitingJobProposal { job: *job, time: self.now })
             } else if let Some(job) = due.run.first().map(|job| self.state.jobs[job].clone()) {
                 let params = open(job.inputs.as_ref().unwrap());
                 let dry_run = job.record.mode == tiebeam_proto::record::Mode::DryRun;
@@ -295,7 +297,7 @@ impl Site {
                 call.controls.scheduled = Some(run.claim);
                 self.to_proposal(&call)
             }
-            Err(why) => Body::Submit(Box::new(refused_scheduled_run::refused_run_submission(
+            Err(why) => Body::Submit(Box::new(refused_scheduled_run::submission_for_refused_run(
                 &self.state,
                 &find_job(&run.schedule.job).unwrap().declaration,
                 self.caller(run.user()),

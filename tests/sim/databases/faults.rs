@@ -1,7 +1,7 @@
 //! The random faults, and the calm period at the end of a run.
 
 use super::world::{DatabaseWorld, NODES};
-use tiebeam_databases::agent_rules::PostgresDataMetadata;
+use tiebeam_databases::agent_rules::PostgresAgentDurableState;
 
 impl DatabaseWorld {
     pub fn inject_fault(&mut self) {
@@ -58,7 +58,7 @@ impl DatabaseWorld {
                 node.server = None;
                 node.agent = None;
                 node.wal = None;
-                node.metadata = PostgresDataMetadata::default();
+                node.metadata = PostgresAgentDurableState::default();
                 "empty the disk"
             }
             _ => self.act_as_operator(),

@@ -2,7 +2,7 @@
 //! requests which a fault has overtaken.
 
 use super::world::DatabaseWorld;
-use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionRule};
+use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionQuorum};
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
 
@@ -43,10 +43,10 @@ impl DatabaseWorld {
         let instances = self.observed_instances();
         let statuses = || instances.values().filter_map(|instance| instance.status.as_ref());
         let needs = match (force, state.held) {
-            (true, _) => FailoverElectionRule::Any,
+            (true, _) => FailoverElectionQuorum::Any,
             (false, true) if statuses().count() < instances.len() => return "declined",
-            (false, true) => FailoverElectionRule::All,
-            (false, false) => FailoverElectionRule::Usual,
+            (false, true) => FailoverElectionQuorum::All,
+            (false, false) => FailoverElectionQuorum::Usual,
         };
         let above = statuses().map(|status| status.data_epoch).max().unwrap_or(0);
         let step = DatabaseFailoverStep::Elect { prefer: None, needs, above, why: String::new() };

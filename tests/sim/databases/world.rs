@@ -6,7 +6,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, FailoverElectionRule,
+    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, FailoverElectionQuorum,
 };
 use tiebeam_core::{ApplyResult, Body, State, feature_level, fixture};
 use tiebeam_databases::agent_protocol::{
@@ -16,7 +16,7 @@ use tiebeam_databases::agent_protocol::{
 use tiebeam_databases::agent_rules::observations_and_actions::{
     ConnectedStandby, PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
 };
-use tiebeam_databases::agent_rules::{PostgresAgentStateMachine, PostgresDataMetadata};
+use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
@@ -48,7 +48,7 @@ pub struct ModelNode {
     /// The number of log entries that the node has applied. `None` until it has caught up.
     pub applied: Option<usize>,
     pub agent: Option<ModelAgent>,
-    pub metadata: PostgresDataMetadata,
+    pub metadata: PostgresAgentDurableState,
     pub wal: Option<Wal>,
     /// The jobs whose empty data directories wait to be moved into place.
     pub seeds: BTreeSet<String>,
@@ -175,9 +175,9 @@ impl DatabaseWorld {
             return;
         }
         let (name, keepers) = match before.needs {
-            FailoverElectionRule::Usual => return self.count("elected"),
-            FailoverElectionRule::All => ("elected by all", NODES.to_vec()),
-            FailoverElectionRule::Any => ("forced", vec![self.failover().last]),
+            FailoverElectionQuorum::Usual => return self.count("elected"),
+            FailoverElectionQuorum::All => ("elected by all", NODES.to_vec()),
+            FailoverElectionQuorum::Any => ("forced", vec![self.failover().last]),
         };
         // `force` keeps what the winner has, and a full election what any instance has.
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
@@ -226,7 +226,7 @@ impl DatabaseWorld {
 
     fn check_invariants(&self, commit: &(usize, WalRecord)) -> Result<(), String> {
         let state = self.failover();
-        if state.held || state.needs != FailoverElectionRule::Usual {
+        if state.held || state.needs != FailoverElectionQuorum::Usual {
             return Ok(());
         }
         // An instance without current data is no witness, because it never reports.

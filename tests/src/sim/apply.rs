@@ -8,7 +8,7 @@ use tiebeam_core::State;
 use tiebeam_core::apply_effects::{ApplyResult, RaftApplyEffect};
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::raft_proposal::Proposal;
-use tiebeam_replica::membership::{RaftMemberChange, decode_change};
+use tiebeam_replica::membership::{RaftMemberChange, decode_member_change};
 use tiebeam_replica::{EntryKind, RaftLogEntry};
 
 /// The decoded content of an entry and the result of applying it.
@@ -53,7 +53,7 @@ pub(super) fn apply_entry(
 ) -> Result<AppliedOutcome, String> {
     match entry.kind {
         EntryKind::Conf => {
-            let read = decode_change(&entry.payload).map_err(|error| error.to_string())?;
+            let read = decode_member_change(&entry.payload).map_err(|error| error.to_string())?;
             let (change, context) = read;
             let proposal = Proposal::decode(&context).ok().map(Rc::new);
             let role = match change {

@@ -6,7 +6,7 @@ use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::MemberApplyProgress;
-use tiebeam_executor::commit_wait::{self, MemberProgressSource, WaitForMembersToApply};
+use tiebeam_executor::commit_wait::{self, MemberApplyWaitTracker, MemberProgressSource};
 
 /// Entries that a member may be behind and count as caught up.
 const MAX_LAG: u64 = 64;
@@ -71,7 +71,11 @@ impl Simulation {
     }
 
     /// Returns `None` while the commit wait lasts, then whether this node may answer the call.
-    pub(super) fn poll_commit_wait(&self, at: usize, wait: &WaitForMembersToApply) -> Option<bool> {
+    pub(super) fn poll_commit_wait(
+        &self,
+        at: usize,
+        wait: &MemberApplyWaitTracker,
+    ) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
         let applied_state = &process.applied_state;
         let own = process.identity.node;

@@ -23,12 +23,14 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, JobPlan, JobSubmission, PlannedStateWrite};
+use tiebeam_core::raft_proposal::{
+    Body, JobReadsWritesAndOutput, JobSubmission, PlannedStateWrite,
+};
 use tiebeam_executor::call_admission::{
     self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
     JobReplanCounter, JobSubmitOutcome, StartedJob,
 };
-use tiebeam_executor::commit_wait::{WaitForMembersToApply, uncommitted_change_index};
+use tiebeam_executor::commit_wait::{MemberApplyWaitTracker, change_index_awaiting_members};
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
@@ -65,7 +67,7 @@ enum Step {
     /// It waits for a job's end.
     Wait(String),
     /// It waits until the job's change is committed.
-    Commit(Arc<JobRecord>, WaitForMembersToApply),
+    Commit(Arc<JobRecord>, MemberApplyWaitTracker),
 }
 
 /// The owner of a ticket.
@@ -283,7 +285,7 @@ impl Simulation {
     /// The one-entry path if it can be taken; else the long one.
     fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
         let Some(process) = &mut self.machines[at].process else { return };
-        if !call.admitted.try_reserve_single_entry(&call.view, &mut process.inflight_locks) {
+        if !call.admitted.try_reserve_single_entry_locks(&call.view, &mut process.inflight_locks) {
             return self.queue(at, number, call);
         }
         call.reserved = true;
@@ -330,12 +332,19 @@ impl Simulation {
     }
 
     /// Plans a job that is done in one entry.
-    fn plan_single_entry(&self, at: usize, call: &Call, view: Arc<State>) -> JobPlan {
+    fn plan_single_entry(
+        &self,
+        at: usize,
+        call: &Call,
+        view: Arc<State>,
+    ) -> JobReadsWritesAndOutput {
         let revision = view.revision;
         let AdmittedCall { user, params, nonce, .. } = &call.admitted;
         match self.plan(at, call.job, user, params, (view, nonce), None) {
             PlanOutcome::Ended(plan) => *plan,
-            PlanOutcome::Waits(_) => JobPlan::unsuccessful(revision, Outcome::Failed, "it waits"),
+            PlanOutcome::Waits(_) => {
+                JobReadsWritesAndOutput::unsuccessful(revision, Outcome::Failed, "it waits")
+            }
         }
     }
 
@@ -350,7 +359,11 @@ impl Simulation {
         live: Option<LiveJobContext>,
     ) -> PlanOutcome {
         let Some(process) = &self.machines[at].process else {
-            let plan = JobPlan::unsuccessful(view.revision, Outcome::Failed, "the node is down");
+            let plan = JobReadsWritesAndOutput::unsuccessful(
+                view.revision,
+                Outcome::Failed,
+                "the node is down",
+            );
             return PlanOutcome::Ended(Box::new(plan));
         };
         let world = SimWorld {
@@ -535,7 +548,7 @@ fn no_master() -> RpcError {
     RpcError::new(ErrorCode::NoMaster, "there is no master to take this call")
 }
 
-fn bring_logins_back(plan: &mut JobPlan) {
+fn bring_logins_back(plan: &mut JobReadsWritesAndOutput) {
     for write in &mut plan.writes {
         if let PlannedStateWrite::Set { path, value } = write
             && path.starts_with("users/")

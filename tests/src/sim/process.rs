@@ -21,7 +21,7 @@ use tiebeam_core::apply_effects::{ApplyResult, RaftApplyEffect};
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_core::{State, state_snapshot as state_bytes};
-use tiebeam_executor::Leadership;
+use tiebeam_executor::LocalLeadershipStatus;
 use tiebeam_executor::call_admission::InFlightJobLocks;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
@@ -184,8 +184,8 @@ impl Process {
     }
 
     /// The leadership status that raft last reported.
-    pub(super) fn leadership(&self) -> Leadership {
-        Leadership { is_leader: self.role.role == Role::Leader, term: self.role.term }
+    pub(super) fn leadership(&self) -> LocalLeadershipStatus {
+        LocalLeadershipStatus { is_leader: self.role.role == Role::Leader, term: self.role.term }
     }
 
     /// Node id of the leader that it knows of.
@@ -262,7 +262,7 @@ impl Process {
     pub(super) fn drain_outputs(&mut self) -> RoundOutput {
         let mut round = RoundOutput::default();
         loop {
-            if self.node.accepts_proposals() {
+            if self.node.is_ready_for_proposal_batch() {
                 for proposal in std::mem::take(&mut self.gathered) {
                     self.node.receive_input(proposal);
                 }
@@ -285,7 +285,7 @@ impl Process {
 
     /// Members that have not been sent the commit index.
     fn unnotified_members(&self) -> Vec<u64> {
-        let mut members: Vec<u64> = self.node.peers_lacking_commit().collect();
+        let mut members: Vec<u64> = self.node.peers_needing_commit_index().collect();
         if self.identity.plant == Some(InjectedBug::ForgetLastMember) {
             members.pop();
         }

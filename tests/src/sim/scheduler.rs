@@ -14,12 +14,16 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, CommandRunIntent, JobPlan, MemoizedJobValueProposal};
+use tiebeam_core::raft_proposal::{
+    Body, CommandRunIntent, JobReadsWritesAndOutput, MemoizedJobValueProposal,
+};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
 };
-use tiebeam_executor::node_command_steps::{self, CommandGiveUpReason, CommandIntentOutcome};
+use tiebeam_executor::node_command_steps::{
+    self, CommandGiveUpReason, CommandProposalRetryDecision,
+};
 use tiebeam_executor::scheduler::{
     NextSchedulerWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
 };
@@ -44,7 +48,7 @@ pub(super) struct RunningJob {
     /// The function is suspended until a command makes progress.
     stands: bool,
     /// The proposed final plan, and the time at which the job ended.
-    end: Option<(JobPlan, Time)>,
+    end: Option<(JobReadsWritesAndOutput, Time)>,
     /// The final proposal is in flight.
     proposes: bool,
     /// Commands whose intent is on its way.
@@ -232,7 +236,12 @@ impl Simulation {
         Ok(())
     }
 
-    fn propose_end(&mut self, at: usize, sequence: u64, (plan, finished): (JobPlan, Time)) {
+    fn propose_end(
+        &mut self,
+        at: usize,
+        sequence: u64,
+        (plan, finished): (JobReadsWritesAndOutput, Time),
+    ) {
         let machine = &mut self.machines[at];
         let leadership = machine.process.as_ref().map(Process::leadership).unwrap_or_default();
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
@@ -248,7 +257,7 @@ impl Simulation {
 
     fn plan_job(&self, at: usize, sequence: u64, given_up: bool) -> PlanOutcome {
         let ended = |revision, why: &str| {
-            PlanOutcome::Ended(Box::new(JobPlan::unsuccessful(
+            PlanOutcome::Ended(Box::new(JobReadsWritesAndOutput::unsuccessful(
                 revision,
                 Outcome::Indeterminate,
                 why,
@@ -359,8 +368,8 @@ impl Simulation {
         );
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
         let again_us = match next {
-            CommandIntentOutcome::RetryIn(us) => us,
-            CommandIntentOutcome::Refused(refusal) => {
+            CommandProposalRetryDecision::RetryIn(us) => us,
+            CommandProposalRetryDecision::Refused(refusal) => {
                 running.refused.insert(key.to_owned(), refusal);
                 0
             }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
 use tiebeam_executor::node_command_steps::{
     self, CommandGiveUpReason, CommandNodeLiveness, NextCommandStep,
@@ -30,7 +30,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The result of running a job function once.
 pub(super) enum PlanOutcome {
     /// It ended.
-    Ended(Box<JobPlan>),
+    Ended(Box<JobReadsWritesAndOutput>),
     /// It waits for commands, and needs these in the log.
     Waits(Vec<RequiredEntry>),
 }
@@ -155,7 +155,7 @@ impl SimWorld {
     }
 }
 
-impl stub::StubWorld for SimWorld {
+impl stub::StubJobEnvironment for SimWorld {
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -217,7 +217,7 @@ impl stub::StubWorld for SimWorld {
         self.newest.clone()
     }
 
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_steps::find_unrequested_logged_command(
             &self.newest,
             self.live.as_ref()?.job.sequence,
@@ -285,7 +285,7 @@ impl stub::StubHistory for SimWorld {
         for at in (revision + 1..=self.state.revision).rev() {
             let missing = || JobError::Failed(format!("revision {at} is not kept"));
             let record = self.record_of(at).ok_or_else(missing)?;
-            tree = tree_diff::revert_changes(&tree, &record.change, at)?;
+            tree = tree_diff::config_before_changes(&tree, &record.change, at)?;
         }
         Ok(tree)
     }

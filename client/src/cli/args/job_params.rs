@@ -56,7 +56,7 @@ impl CliJobParamValue {
     /// entered them.
     pub fn keep_scalars_as_strings(&mut self, pointers: &[String]) {
         if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
-            node.keep_strings(pointers);
+            node.stringify_scalars_at(pointers);
             *self = CliJobParamValue::from_node(node, source);
         }
     }
@@ -64,7 +64,8 @@ impl CliJobParamValue {
     /// Returns warnings for words such as `1e5` that may have been meant as numbers. Skips values
     /// at and below the JSON pointers in `strings`.
     pub fn ambiguous_number_warnings(&self, strings: &[String]) -> Vec<String> {
-        let warnings = |(node, source): &(Node, Rc<str>)| node.ambiguous_numbers(source, strings);
+        let warnings =
+            |(node, source): &(Node, Rc<str>)| node.warnings_for_ambiguous_numbers(source, strings);
         self.source.as_ref().map(warnings).unwrap_or_default()
     }
 

@@ -21,7 +21,7 @@ pub fn preserve_declared_strings(
     let mut warnings = Vec::new();
     for (name, given) in parameters {
         let Some(declared) = job.parameters.get(name) else { continue };
-        let pointers = json_pointers_to_strings(job, name, declared);
+        let pointers = string_typed_json_pointers(job, name, declared);
         given.keep_scalars_as_strings(&pointers);
         let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
         if is_container && !declared.secret {
@@ -32,7 +32,11 @@ pub fn preserve_declared_strings(
     warnings
 }
 
-fn json_pointers_to_strings(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
+fn string_typed_json_pointers(
+    job: &JobDescription,
+    name: &str,
+    declared: &Parameter,
+) -> Vec<String> {
     // For a list or map of strings, return the empty pointer, which covers the whole value. Check
     // this first, because an older daemon's schema lacks the `x-strings` list that is read below.
     if declared.texts {

@@ -39,7 +39,7 @@ struct DatabaseInfoOutput {
     problems: Vec<String>,
     last_backup: Option<String>,
     instances: Vec<DatabaseInstanceRoleAndLag>,
-    config: DatabaseNodeSlots,
+    config: DatabaseActiveNodesAndVacancies,
 }
 
 #[derive(Deserialize)]
@@ -50,7 +50,7 @@ struct DatabaseInstanceRoleAndLag {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct DatabaseNodeSlots {
+struct DatabaseActiveNodesAndVacancies {
     active: Vec<u32>,
     vacancies: usize,
 }

@@ -68,8 +68,8 @@ fn follow_job(
     loop {
         let done = client.wait(job, Some(poll_wait))?;
         let info = client.info(job)?;
-        let mut new = job_status::updates_since_poll(&previous, &info);
-        new.extend(job_status::output_since_poll(&previous, &info));
+        let mut new = job_status::status_changes_since_last_poll(&previous, &info);
+        new.extend(job_status::command_output_since_last_poll(&previous, &info));
         let mut lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
         if let Some(parts) = &mut parts {
             let updates = parts.render_updates(&info, &client, &session.screen)?;

@@ -66,7 +66,7 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<follow::FollowCommand>(),
     subcommand_entry::<cancel::CancelJobCommand>(),
     subcommand_entry::<plan_and_apply::PlanCommand>(),
-    subcommand_entry::<plan_and_apply::ApplyCommand>(),
+    subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
     subcommand_entry::<confirm_and_revert::ConfirmCommand>(),
     subcommand_entry::<confirm_and_revert::RevertCommand>(),
     subcommand_entry::<history::HistoryCommand>(),

@@ -49,7 +49,7 @@ impl RunnableSubcommand for PlanCommand {
 ///   tiebeam apply 11.59 --not-before 2026-11-22T01:00:00+01:00
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "apply", verbatim_doc_comment)]
-pub struct ApplyCommand {
+pub struct ApplyPlanCommand {
     /// The id of the job that made the plan
     #[arg(value_name = "ID")]
     plan: String,
@@ -67,7 +67,7 @@ pub struct ApplyCommand {
     confirm_within: Option<Duration>,
 }
 
-impl RunnableSubcommand for ApplyCommand {
+impl RunnableSubcommand for ApplyPlanCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let record = session.client()?.info(&self.plan)?;
         let text = |key: &str| record[key].as_str().map(str::to_owned);

@@ -60,7 +60,7 @@ fn read_template(path: &Path) -> Result<Value, CliError> {
     let text = yaml::decode(&read_bytes(path)?).map_err(|error| unusable(&error))?;
     let document = yaml::read(&text).map_err(|error| unusable(&error))?;
     let mut document = document.ok_or_else(|| unusable(&"it is empty"))?;
-    document.keep_strings(&STRING_POINTERS);
+    document.stringify_scalars_at(&STRING_POINTERS);
     let mut params = document.to_value().map_err(|error| unusable(&error))?;
     if !params.is_object() {
         return Err(unusable(&"it must be a map with `name` and `files`"));

@@ -1,8 +1,8 @@
 //! Reduces the response of `job_info` to the status that a person needs.
 //!
-//! All functions are pure. [`current_status`] summarises the job. `updates_since_poll` lists the
-//! stages reached and the commands started or ended since the last poll. `output_since_poll`
-//! returns the new output of running commands.
+//! All functions are pure. [`current_status`] summarises the job. `status_changes_since_last_poll`
+//! lists the stages reached and the commands started or ended since the last poll.
+//! `command_output_since_last_poll` returns the new output of running commands.
 
 use super::output_settings::{OutputSettings, TextColour, colour_for_status};
 use serde_json::{Value, json};
@@ -85,7 +85,7 @@ fn progress_fraction(progress: &Value) -> Option<f64> {
 
 /// Compares two `job_info` responses, and returns the stages and command events that only the newer
 /// response has, oldest first.
-pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
+pub fn status_changes_since_last_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
     for stage in Stage::ALL {
         let name = stage.name();
@@ -112,7 +112,7 @@ pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
 
 /// The new output of each running command since the last poll. The daemon sends a bounded tail, so
 /// output can be missing between two polls.
-pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
+pub fn command_output_since_last_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {
         let output = live["output"].as_str().unwrap_or_default();
@@ -187,7 +187,7 @@ mod tests {
             json!({"live": {"run-n12": live}})
         };
         let texts = |before: &Value, now: &Value| -> Vec<String> {
-            output_since_poll(before, now).into_iter().map(|fact| fact.text).collect()
+            command_output_since_last_poll(before, now).into_iter().map(|fact| fact.text).collect()
         };
         let first = live(4, "one\n");
         assert_eq!(texts(&Value::Null, &first), ["node 12: one"]);
@@ -214,16 +214,18 @@ mod tests {
             "stages": {"submitted": "01", "finished": "09"}, "commands": [
             {"name": "a", "node": 11, "started": "02", "ended": "05", "result": "ok"},
             {"name": "a", "node": 12, "started": "03", "result": "open"}]});
-        assert_eq!(updates_since_poll(&Value::Null, &first).len(), 2);
+        assert_eq!(status_changes_since_last_poll(&Value::Null, &first).len(), 2);
         let texts: Vec<_> =
-            updates_since_poll(&first, &second).into_iter().map(|f| f.text).collect();
+            status_changes_since_last_poll(&first, &second).into_iter().map(|f| f.text).collect();
         assert_eq!(texts, ["a on node 12 started", "a on node 11 ended: ok", "finished: ok"]);
-        assert!(updates_since_poll(&second, &second).is_empty());
+        assert!(status_changes_since_last_poll(&second, &second).is_empty());
         let at_once = json!({"outcome": "ok",
             "stages": {"submitted": "1", "scheduled": "1", "executed": "1", "finished": "1"},
             "commands": [{"name": "a", "node": 1, "started": "1", "ended": "1", "result": "ok"}]});
-        let texts: Vec<_> =
-            updates_since_poll(&Value::Null, &at_once).into_iter().map(|f| f.text).collect();
+        let texts: Vec<_> = status_changes_since_last_poll(&Value::Null, &at_once)
+            .into_iter()
+            .map(|f| f.text)
+            .collect();
         assert_eq!(texts[..3], ["submitted", "scheduled", "executed"]);
         assert_eq!(texts[4..], ["a on node 1 ended: ok", "finished: ok"]);
     }

@@ -35,7 +35,11 @@ pub fn render_program_results(
     let mut text = String::new();
     for (key, result) in sorted {
         let name = screen.escape_to_single_line(nodes[key]["name"].as_str().unwrap_or(key));
-        text.push_str(&format!("{}: {}\n", screen.bold(&name), describe_end(result, screen)));
+        text.push_str(&format!(
+            "{}: {}\n",
+            screen.bold(&name),
+            describe_program_exit(result, screen)
+        ));
         for line in result["output"].as_str().unwrap_or_default().lines() {
             text.push_str(&format!("  {}\n", screen.escape_text(&visible_text(line))));
         }
@@ -43,7 +47,7 @@ pub fn render_program_results(
     text
 }
 
-fn describe_end(result: &Value, screen: &OutputSettings) -> String {
+fn describe_program_exit(result: &Value, screen: &OutputSettings) -> String {
     let word = screen.escape_to_single_line(result["result"].as_str().unwrap_or_default());
     let mut parts = vec![screen.colourize(&word, colour_for_status(&word))];
     parts.extend(match result["status"].as_i64() {

@@ -53,7 +53,7 @@ impl CliSession {
 
     /// Caches the addresses of the cluster's nodes, so that the next invocation can connect even if
     /// the configured node is down.
-    pub fn refresh_member_cache(&self) {
+    pub fn refresh_node_address_cache(&self) {
         if let (Some(members), Some(client)) = (&self.members, &self.client) {
             members.refresh_if_stale(client);
         }

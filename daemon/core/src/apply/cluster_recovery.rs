@@ -10,13 +10,13 @@
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config_path::{ConfigPath, path};
-use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError, Hash, sealed_digest};
+use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError, Hash, sealed_secret_digest};
 use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
-    FinishJobProposal, JobPlan, JobSubmission, MarkJobsCommittedProposal, RaftProposalHeader,
-    SkippedRaftEntryPlaceholder,
+    FinishJobProposal, JobReadsWritesAndOutput, JobSubmission, MarkJobsCommittedProposal,
+    RaftProposalHeader, SkippedRaftEntryPlaceholder,
 };
 use crate::replicated_state::{Member, State, UserPasswordCredential};
 use crate::unconfirmed_changes::UnconfirmedChange;
@@ -94,7 +94,7 @@ impl State {
     ///
     /// # Errors
     /// The member's entry cannot be written to the configuration. State is then unchanged.
-    pub fn restart_as_single_node(
+    pub fn reset_to_single_node_cluster(
         &mut self,
         new: &ClusterRecoveryParams,
     ) -> Result<Vec<Archived>, ConfigTreeError> {
@@ -117,7 +117,7 @@ impl State {
             tree_diff::diff_trees(&self.config, &config, &ConfigPath::root()).into();
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
-        self.make_only_voter(new, entry.index);
+        self.make_node_sole_voter(new, entry.index);
         self.hold_databases_after_recovery();
         self.drop_plans_and_unsafe_reverts(new);
         self.retain_config_for_archive(revision);
@@ -216,7 +216,7 @@ impl State {
         let nodes: BTreeSet<u32> = running.chain(doubts).collect();
         for node in nodes {
             if new.cause == ClusterRecoveryKind::Restored || node != new.node {
-                self.mark_commands_lost(entry, node);
+                self.mark_node_commands_lost(entry, node);
             }
         }
     }
@@ -245,7 +245,8 @@ impl State {
         }
         for job in self.running.clone() {
             let why = "it ran when the backup was made that was restored now";
-            let plan = JobPlan::unsuccessful(self.revision, Outcome::Indeterminate, why);
+            let plan =
+                JobReadsWritesAndOutput::unsuccessful(self.revision, Outcome::Indeterminate, why);
             self.apply_job_finish(
                 entry,
                 &FinishJobProposal { job, plan, executed: None, finished: time },
@@ -303,7 +304,7 @@ impl State {
 
     /// Makes the node the only voter. Each former member's incarnation number, which is part of its
     /// raft id, is retained permanently, so that none can rejoin under its old raft id.
-    fn make_only_voter(&mut self, new: &ClusterRecoveryParams, index: u64) {
+    fn make_node_sole_voter(&mut self, new: &ClusterRecoveryParams, index: u64) {
         let raft_id = self.next_raft_id(new.node);
         for (node, member) in &self.members {
             let last = self.incarnations.get(node).copied().unwrap_or_default();
@@ -389,7 +390,7 @@ fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigNode>, found: &mut Vec
         Some(map) => {
             map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))
         }
-        None if sealed_digest(&node.to_sealed_value()).is_some() => found.push(at.clone()),
+        None if sealed_secret_digest(&node.to_sealed_value()).is_some() => found.push(at.clone()),
         None => {}
     }
 }
@@ -401,7 +402,7 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
     };
-    use crate::raft_proposal::{Body, PlannedStateWrite, ScheduleJobProposal};
+    use crate::raft_proposal::{Body, PlannedStateWrite, StartWaitingJobProposal};
     use tiebeam_proto::chain::{self, Head};
     use tiebeam_proto::record::JobRecord;
 
@@ -439,12 +440,15 @@ mod tests {
         for _ in 0..2 {
             apply_next_entry(&mut state, Body::Submit(call.clone().into()));
         }
-        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(5) }));
+        apply_next_entry(
+            &mut state,
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(5) }),
+        );
         let value = json!(5);
-        let plan = JobPlan {
+        let plan = JobReadsWritesAndOutput {
             error: None,
             writes: vec![PlannedStateWrite::Set { path: "app/n".into(), value }],
-            ..JobPlan::unsuccessful(1, Outcome::Ok, "")
+            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
         };
         let run = crate::raft_proposal::SingleEntryJobProposal {
             submission: call,
@@ -466,7 +470,7 @@ mod tests {
         let before = state.clone();
         let mut head = Head { index: state.chain.index, hash: state.chain.head };
         let records = state
-            .restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
+            .reset_to_single_node_cluster(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
             .unwrap();
         for record in &records {
             assert_eq!(record.link, head.extend(&record.canonical), "the chain goes on");
@@ -486,7 +490,7 @@ mod tests {
         let record: JobRecord = serde_json::from_value(records[1].clone()).unwrap();
         assert_eq!(*record.job, format!("12.{GAP}"));
         assert_eq!(record.parameters["dropped"], json!([11, 13]));
-        let back = tree_diff::revert_changes(&state.config, &record.change, 3).unwrap();
+        let back = tree_diff::config_before_changes(&state.config, &record.change, 3).unwrap();
         assert_eq!(back.hash(), before.config.hash(), "old revisions are read through the gap");
     }
 
@@ -504,10 +508,12 @@ mod tests {
         assert_eq!(ends(&state), [(false, false), (false, false)]);
         let mut recovered = state.clone();
         recovered
-            .restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
+            .reset_to_single_node_cluster(&new_incarnation(ClusterRecoveryKind::Recovered, 12))
             .unwrap();
         assert_eq!(ends(&recovered), [(false, false), (true, true)], "12 has its journal");
-        state.restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Restored, 12)).unwrap();
+        state
+            .reset_to_single_node_cluster(&new_incarnation(ClusterRecoveryKind::Restored, 12))
+            .unwrap();
         let doubt = state.doubts.values().next().expect("the job ended without a known end");
         assert_eq!((doubt.commands.len(), &doubt.gone[..]), (2, &[12, 13][..]));
     }
@@ -525,7 +531,7 @@ mod tests {
             drop_secrets: true,
             ..new_incarnation(ClusterRecoveryKind::Restored, 31)
         };
-        let records = read(&state.restart_as_single_node(&request).unwrap());
+        let records = read(&state.reset_to_single_node_cluster(&request).unwrap());
         assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
         let outcomes: Vec<_> = records.iter().filter_map(|r| r["outcome"].as_str()).collect();
         assert_eq!(outcomes, ["ok", "cancelled", "indeterminate", "ok"]);
@@ -537,7 +543,9 @@ mod tests {
         assert_eq!((&own["name"], &own["role"]), (&json!("n31"), &json!("voter")));
         assert!(state.bases.is_empty() && state.locks_held == Default::default());
         // A second restore leaves the next gap.
-        state.restart_as_single_node(&new_incarnation(ClusterRecoveryKind::Restored, 31)).unwrap();
+        state
+            .reset_to_single_node_cluster(&new_incarnation(ClusterRecoveryKind::Restored, 31))
+            .unwrap();
         assert_eq!((state.revision, state.last_job), (2 * GAP, 2 * GAP));
         assert_eq!(state.members[&31].raft_id, 31 << 16 | 2);
         let decoded =

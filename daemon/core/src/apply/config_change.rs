@@ -38,7 +38,7 @@ pub(crate) struct StagedStateChanges {
 
 impl StagedStateChanges {
     /// Whether the writes change the configuration, and so create a revision.
-    pub(crate) fn makes_revision(&self) -> bool {
+    pub(crate) fn creates_config_revision(&self) -> bool {
         !self.changes.is_empty()
     }
 }
@@ -138,7 +138,7 @@ impl State {
             PlannedStateWrite::Set { path, value } => {
                 let at = parsed(path)?;
                 pending.config = self
-                    .config_with_value_if_fits(&pending.config, &at, value)
+                    .with_value_within_size_limit(&pending.config, &at, value)
                     .map_err(|error| refused(path, error.to_string()))?;
                 touched.insert(topmost_changed_path(&self.config, &at));
             }
@@ -216,7 +216,7 @@ impl State {
         pending: &mut StagedStateChanges,
     ) -> Result<(), ConfigViolation> {
         if let BucketFileChange::Put { path, content } = change {
-            self.check_file_put(path, content.bytes)
+            self.check_bucket_upload(path, content.bytes)
                 .map_err(|why| ConfigViolation { at: path.clone(), why: why.to_string() })?;
         }
         pending.file_change = Some(change.clone());
@@ -256,7 +256,7 @@ impl State {
         if has_new_tokens {
             self.prune_api_tokens();
         }
-        if !pending.makes_revision() {
+        if !pending.creates_config_revision() {
             self.prune_permits();
             return None;
         }
@@ -270,7 +270,7 @@ impl State {
             self.prune_api_tokens();
         }
         if touches(crate::templates::SECTION) {
-            self.prune_rollouts();
+            self.prune_deleted_template_rollouts();
         }
         if touches("devices") {
             self.prune_past_device_actions();
@@ -346,7 +346,7 @@ mod tests {
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
             let writes: Vec<PlannedStateWrite> = paths.iter().map(|path| set(path)).collect();
             let tried = state.stage_and_validate_writes(&writes).unwrap();
-            let back = tree_diff::revert_changes(&tried.config, &tried.changes, 3).unwrap();
+            let back = tree_diff::config_before_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
             assert_eq!(tried.changes[0].path, "app/a");
         }

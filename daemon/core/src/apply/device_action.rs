@@ -71,7 +71,8 @@ impl State {
     /// Adds the job to the list of recent actions on its device, if the job has sent a request to
     /// that device.
     pub(super) fn record_past_device_action(&mut self, job: &Job, outcome: Outcome, time: Time) {
-        let Some(aim) = job.own_device_action().filter(|_| job.has_logged_device_request()) else {
+        let Some(aim) = job.direct_device_action().filter(|_| job.has_logged_device_request())
+        else {
             return;
         };
         let mut acts = self.past_device_actions(&aim.device).to_vec();
@@ -110,12 +111,14 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device_action::{self, ActionOnDevice, DeviceCommandFlags, JobPermitScope};
+    use crate::device_action::{
+        self, ActionOnDevice, DeviceCommandStopAndPermitFlags, JobPermitScope,
+    };
     use crate::device_permit::Permit;
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
     use crate::raft_proposal::{
-        Body, CommandRunIntent, FinishJobProposal, JobPlan, JobSubmission, RequiredJobRights,
-        ScheduleJobProposal,
+        Body, CommandRunIntent, FinishJobProposal, JobReadsWritesAndOutput, JobSubmission,
+        RequiredJobRights, StartWaitingJobProposal,
     };
 
     /// Builds a State in which actions are allowed only by one permit with `uses` uses.
@@ -139,13 +142,14 @@ mod tests {
         };
         apply_next_entry(state, Body::Submit(Box::new(call)));
         let job = state.last_job;
-        apply_next_entry(state, Body::Schedule(ScheduleJobProposal { job, time: Time(0) }));
+        apply_next_entry(state, Body::Schedule(StartWaitingJobProposal { job, time: Time(0) }));
         job
     }
 
     fn try_send_intent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::command_intent_entry(node) else { unreachable!() };
-        let terms = DeviceCommandFlags { expires: true, counts: true, restores: false };
+        let terms =
+            DeviceCommandStopAndPermitFlags { expires: true, counts: true, restores: false };
         matches!(
             apply_next_entry(state, Body::Intent(CommandRunIntent { job, terms, ..usual })).0,
             ApplyResult::Done
@@ -153,7 +157,11 @@ mod tests {
     }
 
     fn fail(state: &mut State, job: u64) {
-        let plan = JobPlan::unsuccessful(state.revision, Outcome::Failed, "no rung worked");
+        let plan = JobReadsWritesAndOutput::unsuccessful(
+            state.revision,
+            Outcome::Failed,
+            "no rung worked",
+        );
         apply_next_entry(
             state,
             Body::Finish(Box::new(FinishJobProposal {

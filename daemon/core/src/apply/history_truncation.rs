@@ -73,8 +73,8 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture::{self, single_node_state};
     use crate::raft_proposal::{
-        Body, JobPlan, MarkJobsCommittedProposal, PlannedStateWrite, Proposal, RaftProposalHeader,
-        SingleEntryJobProposal,
+        Body, JobReadsWritesAndOutput, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
+        RaftProposalHeader, SingleEntryJobProposal,
     };
     use serde_json::{Value, json};
     use tiebeam_proto::Outcome;
@@ -89,8 +89,8 @@ mod tests {
         let submission = fixture::config_set_submission(state);
         let value = json!(state.revision + 1);
         let write = PlannedStateWrite::Set { path: "app/n".into(), value };
-        let ended = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = JobPlan { error: None, writes: vec![write], ..ended };
+        let ended = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobReadsWritesAndOutput { error: None, writes: vec![write], ..ended };
         Body::RunOnce(Box::new(SingleEntryJobProposal {
             submission,
             plan,

@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::Job;
-use crate::raft_proposal::{FinishJobProposal, JobPlan, MarkJobsCommittedProposal};
+use crate::raft_proposal::{FinishJobProposal, JobReadsWritesAndOutput, MarkJobsCommittedProposal};
 use crate::replicated_state::{InDoubtCommandLocks, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl State {
         }
         if finish.plan.outcome == Outcome::Ok && !self.are_config_reads_current(&finish.plan.reads)
         {
-            self.rebase_job(finish.job);
+            self.rebase_job_on_latest_config(finish.job);
             return ApplyResult::Stale;
         }
         if self.is_indeterminate_outcome_stale(finish) {
@@ -42,7 +42,7 @@ impl State {
             Ok(pending) => (finish.plan.clone(), pending),
             Err(why) => {
                 let base = finish.plan.base_revision;
-                (JobPlan::unsuccessful(base, Outcome::Declined, why), None)
+                (JobReadsWritesAndOutput::unsuccessful(base, Outcome::Declined, why), None)
             }
         };
         let mut job = self.take_running_job(finish.job);
@@ -54,9 +54,9 @@ impl State {
         }
         self.release_or_retain_locks(&mut job, finish);
         self.record_past_device_action(&job, plan.outcome, finish.finished);
-        self.record_rollout(&job, plan.outcome, finish.finished);
+        self.record_template_rollout(&job, plan.outcome, finish.finished);
         entry.wake_scheduler_and_agent();
-        self.end_job(entry, job, &plan, pending, finish.finished)
+        self.end_job_and_commit_writes(entry, job, &plan, pending, finish.finished)
     }
 
     fn take_running_job(&mut self, sequence: u64) -> Job {
@@ -72,7 +72,7 @@ impl State {
     /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
     /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
     /// Any outcome other than ok becomes indeterminate while a command's result is unknown.
-    fn correct_job_outcome(&self, job: &Job, plan: &mut JobPlan) {
+    fn correct_job_outcome(&self, job: &Job, plan: &mut JobReadsWritesAndOutput) {
         if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
             let late = job.has_cancelled_command() || self.clock_us >= job.deadline_us;
             let why = plan.error.take().unwrap_or_default();

@@ -4,7 +4,7 @@ use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::deferred_jobs::EnqueueDeferredJob;
 use crate::live_job::Job;
-use crate::raft_proposal::{CancelJobProposal, JobSubmission, ScheduleJobProposal};
+use crate::raft_proposal::{CancelJobProposal, JobSubmission, StartWaitingJobProposal};
 use crate::replicated_state::State;
 use crate::schedules::ScheduledRun;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl State {
             return result;
         }
         let run = submission.controls.as_ref().and_then(|controls| controls.scheduled.as_ref());
-        if run.is_some_and(|run| self.is_scheduled_run_stale(run, submission)) {
+        if run.is_some_and(|run| self.is_scheduled_submission_stale(run, submission)) {
             return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
@@ -35,7 +35,7 @@ impl State {
             Err(denied) => return self.decline_job(entry, job, denied, entry.header.wall),
         }
         let is_deferred = job.start.is_some_and(|start| start.not_before.is_some());
-        if !is_deferred && let Some(why) = self.device_conflict_reason(&job) {
+        if !is_deferred && let Some(why) = self.busy_device_decline_reason(&job) {
             return self.decline_job(entry, job, why, entry.header.wall);
         }
         let id = job.record.job.to_string();
@@ -56,17 +56,21 @@ impl State {
     /// Whether a scheduled job's submission is outdated, so that the master must submit it again.
     /// That is the case if the schedule or its owner's user entry has changed since the master read
     /// them. Without this check, a password change by the owner would make the job end as declined.
-    fn is_scheduled_run_stale(&self, run: &ScheduledRun, submission: &JobSubmission) -> bool {
+    fn is_scheduled_submission_stale(
+        &self,
+        run: &ScheduledRun,
+        submission: &JobSubmission,
+    ) -> bool {
         !self.is_scheduled_run_current(run)
             || self.user_entry_revision(&submission.user) != Some(submission.credential_revision)
     }
 
     /// The reason to decline a device action because its device is busy. Other kinds of jobs wait
     /// for the lock instead.
-    fn device_conflict_reason(&self, job: &Job) -> Option<String> {
-        let aim = job.own_device_action().filter(|_| {
-            !job.excludes_queue_from_deadline() && self.has_lock_conflict(&job.locks)
-        })?;
+    fn busy_device_decline_reason(&self, job: &Job) -> Option<String> {
+        let aim = job
+            .direct_device_action()
+            .filter(|_| !job.deadline_starts_after_queue() && self.has_lock_conflict(&job.locks))?;
         let has_firmware = self.feature_level >= crate::feature_level::FIRMWARE;
         let neighbour = has_firmware.then(|| "a firmware update has its BMC".to_owned());
         Some(format!("{}: {}", aim.device, self.device_busy_reason(&aim.device).or(neighbour)?))
@@ -101,7 +105,7 @@ impl State {
             submitted_revision.is_some() && submitted_revision != self.user_entry_revision(user);
         let changed =
             is_changed.then(|| format!("the user {user} has changed since the call; call again"));
-        if let Some(why) = changed.or_else(|| self.device_conflict_reason(&job)) {
+        if let Some(why) = changed.or_else(|| self.busy_device_decline_reason(&job)) {
             return self.decline_job(entry, job, why, time);
         }
         self.add_to_queue(entry, job, late_us);
@@ -118,10 +122,10 @@ impl State {
         self.apply_cancel(entry, &CancelJobProposal { job, user: String::new(), time, late: true })
     }
 
-    pub(super) fn apply_job_schedule(
+    pub(super) fn apply_start_waiting_job(
         &mut self,
         entry: &mut ApplyContext,
-        schedule: &ScheduleJobProposal,
+        schedule: &StartWaitingJobProposal,
     ) -> ApplyResult {
         if !self.waiting.contains(&schedule.job) || !self.can_start_job(schedule.job) {
             return ApplyResult::Done;
@@ -204,7 +208,7 @@ impl State {
 
     /// Moves a running job whose configuration reads are stale to the newest config revision. Any
     /// master that runs the job function again then uses that revision.
-    pub(super) fn rebase_job(&mut self, sequence: u64) {
+    pub(super) fn rebase_job_on_latest_config(&mut self, sequence: u64) {
         let newest = self.revision;
         let running = self.running.contains(&sequence);
         let Some(job) = self.jobs.get_mut(&sequence).filter(|_| running) else { return };
@@ -270,7 +274,10 @@ mod tests {
         let record: JobRecord = serde_json::from_slice(&record.canonical).unwrap();
         assert_eq!(record.outcome, Some(Outcome::Timeout), "{record:?}");
         // A late cancel does not affect a running job. Its driver stops it and reports the outcome.
-        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(9) }));
+        apply_next_entry(
+            &mut state,
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(9) }),
+        );
         apply_next_entry(&mut state, Body::Cancel(CancelJobProposal { job: 1, ..late }));
         assert_eq!(state.jobs[&1].cancel, None);
     }

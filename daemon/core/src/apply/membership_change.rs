@@ -32,13 +32,14 @@ impl State {
     ) -> (ApplyResult, Vec<RaftApplyEffect>, bool) {
         let requested =
             proposal.and_then(|proposal| proposed_member_change(&proposal.body)).cloned();
-        let valid = requested
-            .filter(|wanted| wanted.raft_id_and_role() == change && self.can_change_member(wanted));
+        let valid = requested.filter(|wanted| {
+            wanted.raft_id_and_role() == change && self.is_member_change_valid(wanted)
+        });
         let (Some(proposal), Some(wanted)) = (proposal, valid) else {
             // The proposal is stale, because it was made for a different membership.
             let (_, effects) = self.apply(index, term, None);
             if let Some(Body::Finish(finish)) = proposal.map(|proposal| &proposal.body) {
-                self.rebase_job(finish.job);
+                self.rebase_job_on_latest_config(finish.job);
             }
             return (ApplyResult::Stale, effects, false);
         };
@@ -54,7 +55,7 @@ impl State {
         if accepted {
             self.apply_member_change(&wanted, index);
             if let MemberChange::Remove { node, .. } = wanted {
-                self.mark_commands_lost(&mut entry, node);
+                self.mark_node_commands_lost(&mut entry, node);
             }
             let (node, what) = wanted.node_and_event_name();
             entry.emit_event(ClusterEventBody::node_event(node, what, None));
@@ -69,7 +70,7 @@ impl State {
     /// jobs keep their locks until an operator releases them. Commands that have already ended are
     /// marked too, because their job may still end as indeterminate, and a later node with the same
     /// id cannot report their results.
-    pub(super) fn mark_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
+    pub(super) fn mark_node_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =
             self.running.iter().filter(|job| self.jobs.get(*job).is_some_and(|j| of_node(j)));
@@ -136,7 +137,8 @@ mod tests {
     };
     use crate::path_lock::JobPathLock;
     use crate::raft_proposal::{
-        CommandEnded, FinishJobProposal, JobPlan, RaftProposalHeader, ScheduleJobProposal,
+        CommandEnded, FinishJobProposal, JobReadsWritesAndOutput, RaftProposalHeader,
+        StartWaitingJobProposal,
     };
     use tiebeam_proto::time::Time;
 
@@ -220,7 +222,10 @@ mod tests {
         let mut call = config_set_submission(&state);
         (call.locks, call.inputs) = (Arc::new([JobPathLock::write("a")]), Some("sealed".into()));
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }));
+        apply_next_entry(
+            &mut state,
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(1) }),
+        );
         apply_next_entry(&mut state, command_intent_entry(12));
         let ended = |result: &str| {
             let record = tiebeam_proto::record::CommandRecord {
@@ -234,7 +239,11 @@ mod tests {
         };
         apply_next_entry(&mut state, ended("indeterminate"));
         assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
-        let plan = JobPlan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
+        let plan = JobReadsWritesAndOutput::unsuccessful(
+            state.revision,
+            Outcome::Indeterminate,
+            "nobody knows",
+        );
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         let next = state.next_raft_id(12);

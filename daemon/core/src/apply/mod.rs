@@ -107,7 +107,7 @@ impl State {
         let result = self.apply_proposal_body(&mut entry, &proposal.body);
         self.archive_events(&mut entry);
         self.prune_expired_secrets();
-        self.add_read_retention_checkpoint();
+        self.add_read_job_prune_checkpoint();
         (result, entry.effects)
     }
 
@@ -142,7 +142,7 @@ impl State {
         match body {
             Body::Submit(submission) => self.apply_submit(entry, submission),
             Body::RunOnce(run) => self.apply_single_entry_job(entry, run),
-            Body::Schedule(schedule) => self.apply_job_schedule(entry, schedule),
+            Body::Schedule(schedule) => self.apply_start_waiting_job(entry, schedule),
             Body::Intent(intent) => self.apply_command_intent(entry, intent),
             Body::CommandEnded(ended) => self.apply_command_ended(entry, ended),
             Body::Finish(finish) => self.apply_job_finish(entry, finish),
@@ -162,14 +162,14 @@ impl State {
             Body::Expire(expire) => self.apply_device_request_expiry(entry, expire),
             Body::Acquire(acquire) => self.apply_acquire_lock(acquire),
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
-            Body::Fed(fed) => self.apply_feed_cursor(fed),
+            Body::Fed(fed) => self.apply_advance_feed_cursor(fed),
             Body::Database(step) => self.apply_database_failover_step(entry, step),
             Body::TokenUsed(used) => {
                 self.set_api_token_last_used(&used.id);
                 ApplyResult::Done
             }
             Body::RewindSchedules(_) => {
-                self.rewind_schedules();
+                self.rewind_future_schedule_cursors();
                 ApplyResult::Done
             }
         }

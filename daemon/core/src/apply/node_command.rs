@@ -185,7 +185,8 @@ mod tests {
     };
     use crate::path_lock::JobPathLock;
     use crate::raft_proposal::{
-        Body, CancelJobProposal, FinishJobProposal, JobPlan, ScheduleJobProposal,
+        Body, CancelJobProposal, FinishJobProposal, JobReadsWritesAndOutput,
+        StartWaitingJobProposal,
     };
     use tiebeam_proto::Outcome;
     use tiebeam_proto::record::Archived;
@@ -201,7 +202,10 @@ mod tests {
         let mut call = config_set_submission(&state);
         (call.locks, call.inputs) = (locks.into(), Some("sealed".into()));
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }));
+        apply_next_entry(
+            &mut state,
+            Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(1) }),
+        );
         apply_next_entry(&mut state, command_intent_entry(node));
         state
     }
@@ -209,8 +213,12 @@ mod tests {
     /// Builds a State with a job that holds `locks` and ended without its command's result.
     fn state_in_doubt(locks: Vec<JobPathLock>) -> State {
         let mut state = state_with_command(11, locks);
-        let plan = JobPlan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
-        let plan = JobPlan { open: vec!["run-n11".into()], ..plan };
+        let plan = JobReadsWritesAndOutput::unsuccessful(
+            state.revision,
+            Outcome::Indeterminate,
+            "nobody knows",
+        );
+        let plan = JobReadsWritesAndOutput { open: vec!["run-n11".into()], ..plan };
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         assert!(state.jobs.is_empty() && state.doubts.contains_key(&1));
@@ -227,8 +235,11 @@ mod tests {
                 apply_next_entry(&mut state, Body::Cancel(cancel));
             }
             end_command(&mut state, "cancelled");
-            let plan =
-                JobPlan::unsuccessful(state.revision, Outcome::Cancelled, "run-n11: cancelled");
+            let plan = JobReadsWritesAndOutput::unsuccessful(
+                state.revision,
+                Outcome::Cancelled,
+                "run-n11: cancelled",
+            );
             let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
             let (answer, _) = apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
             let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
@@ -240,7 +251,11 @@ mod tests {
 
     /// Finishes job 1 with a plan that claims `outcome`. Returns the recorded outcome and error.
     fn finish_as(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
-        let plan = JobPlan::unsuccessful(state.revision, outcome, "node 13: its job was cancelled");
+        let plan = JobReadsWritesAndOutput::unsuccessful(
+            state.revision,
+            outcome,
+            "node 13: its job was cancelled",
+        );
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
         let (answer, _) = apply_next_entry(state, Body::Finish(Box::new(finish)));
         let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
@@ -311,8 +326,11 @@ mod tests {
         let tried = state.stage_and_validate_writes(&[set]).expect("it may be set");
         state.commit_writes(&tried);
         let read = crate::raft_proposal::ConfigReadSetEntry { path: "app/a".into(), seen: None };
-        let plan =
-            JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+        let plan = JobReadsWritesAndOutput {
+            reads: vec![read],
+            error: None,
+            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+        };
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 1);
         let stale = apply_next_entry(&mut state, Body::Finish(Box::new(finish.clone()))).0;
@@ -320,7 +338,7 @@ mod tests {
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 2);
         assert_eq!(state.bases.keys().copied().collect::<Vec<_>>(), [2], "the old one is let go");
         assert_eq!(state.bases[&2].1.hash(), state.config.hash());
-        let plan = JobPlan { reads: Vec::new(), ..finish.plan.clone() };
+        let plan = JobReadsWritesAndOutput { reads: Vec::new(), ..finish.plan.clone() };
         apply_next_entry(&mut state, Body::Finish(Box::new(FinishJobProposal { plan, ..finish })));
         assert!(state.bases.is_empty() && state.jobs.is_empty());
     }
@@ -368,10 +386,13 @@ mod tests {
     #[test]
     fn indeterminate_finish_is_stale_after_last_result() {
         let finish = |open: &[&str]| {
-            let plan =
-                JobPlan::unsuccessful(1, Outcome::Indeterminate, "a command's end is not known");
+            let plan = JobReadsWritesAndOutput::unsuccessful(
+                1,
+                Outcome::Indeterminate,
+                "a command's end is not known",
+            );
             let open = open.iter().map(|key| (*key).to_owned()).collect();
-            let plan = JobPlan { open, ..plan };
+            let plan = JobReadsWritesAndOutput { open, ..plan };
             Body::Finish(Box::new(FinishJobProposal {
                 job: 1,
                 plan,

@@ -3,7 +3,7 @@
 
 use super::config_change::StagedStateChanges;
 use crate::live_job::Job;
-use crate::raft_proposal::{JobPlan, PlannedStateWrite};
+use crate::raft_proposal::{JobReadsWritesAndOutput, PlannedStateWrite};
 use crate::replicated_state::State;
 use crate::saved_plans::PlanFingerprint;
 use crate::unconfirmed_changes::{
@@ -16,12 +16,12 @@ use tiebeam_proto::{Kind, Outcome};
 impl State {
     /// Checks whether the job's configuration change must be rejected. If so, returns the
     /// unsuccessful result that replaces the proposed result `plan`.
-    pub(super) fn failure_from_change_checks(
+    pub(super) fn failed_plan_if_change_rejected(
         &self,
         job: &Job,
-        plan: &JobPlan,
+        plan: &JobReadsWritesAndOutput,
         pending: Option<&StagedStateChanges>,
-    ) -> Option<JobPlan> {
+    ) -> Option<JobReadsWritesAndOutput> {
         if job.record.kind != Kind::Modify {
             return None;
         }
@@ -40,13 +40,13 @@ impl State {
             }
             _ => return None,
         };
-        Some(JobPlan::unsuccessful(plan.base_revision, outcome, why))
+        Some(JobReadsWritesAndOutput::unsuccessful(plan.base_revision, outcome, why))
     }
 
     fn reason_to_reject_change(
         &self,
         job: &Job,
-        plan: &JobPlan,
+        plan: &JobReadsWritesAndOutput,
         pending: Option<&StagedStateChanges>,
     ) -> Option<(Outcome, String)> {
         let changes = pending.map_or(&[][..], |pending| &pending.changes);
@@ -72,7 +72,7 @@ impl State {
         let why = what.map(cannot_revert_message);
         Some((
             Outcome::Declined,
-            why.or_else(|| self.check_unconfirmed_limit(&job.record.user).err())?,
+            why.or_else(|| self.check_unconfirmed_change_limit(&job.record.user).err())?,
         ))
     }
 
@@ -107,7 +107,7 @@ impl State {
 
     /// Saves the plan of a dry run. For a real run with `confirm_within_s`, starts the countdown to
     /// the automatic revert. Call this for a successful job, before its writes are committed.
-    pub(super) fn save_plan_or_arm_revert(
+    pub(super) fn save_plan_or_start_revert_timer(
         &mut self,
         job: &mut Job,
         pending: Option<&StagedStateChanges>,
@@ -118,7 +118,7 @@ impl State {
         }
         if job.record.mode == Mode::DryRun {
             if let Some(call_digest) = &controls.call_digest {
-                self.save_plan(job, call_digest.clone());
+                self.save_dry_run_plan(job, call_digest.clone());
             }
         } else if let Some(within_s) = controls.confirm_within_s {
             let config = pending.map_or(&self.config, |pending| &pending.config).clone();

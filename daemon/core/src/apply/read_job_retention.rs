@@ -8,7 +8,7 @@
 
 use crate::general_settings::integer_setting;
 use crate::raft_proposal::TruncateHistoryProposal;
-use crate::replicated_state::{ReadJobRetentionCheckpoint, State};
+use crate::replicated_state::{ReadOnlyJobRetentionMark, State};
 
 /// The interval between retention checkpoints in cluster time, while there are few read-only jobs.
 const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
@@ -39,7 +39,7 @@ impl State {
         let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
         let count = setting("history", "reads_keep_count");
         let young_us = setting("jobs", "deadline_s").saturating_mul(DEADLINES_KEPT * 1_000_000);
-        let is_due = |mark: &ReadJobRetentionCheckpoint| {
+        let is_due = |mark: &ReadOnlyJobRetentionMark| {
             let old_us = clock_us.saturating_sub(mark.clock_us);
             let above = self.chain.reads.saturating_sub(mark.reads);
             old_us >= age_us || (above >= count && old_us >= young_us)
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// Adds a retention checkpoint for the current record index, if a checkpoint is due.
-    pub(super) fn add_read_retention_checkpoint(&mut self) {
+    pub(super) fn add_read_job_prune_checkpoint(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
             // Add the first checkpoint immediately. That checkpoint also covers the records that an
@@ -85,7 +85,7 @@ impl State {
         };
         if due {
             let mark =
-                ReadJobRetentionCheckpoint { clock_us: self.clock_us, reads: self.chain.reads };
+                ReadOnlyJobRetentionMark { clock_us: self.clock_us, reads: self.chain.reads };
             self.read_marks.insert(self.chain.index, mark);
             let oldest = self.read_marks.get_min().map(|(index, _)| *index);
             if let Some(oldest) = oldest.filter(|_| self.read_marks.len() > MARKS_MAX) {
@@ -105,7 +105,8 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture;
     use crate::raft_proposal::{
-        Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
+        Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
+        SingleEntryJobProposal,
     };
     use crate::state_snapshot;
     use serde_json::{Value, json};
@@ -131,8 +132,8 @@ mod tests {
         let name = "node_list".into();
         let kind = Kind::Read;
         let submission = JobSubmission { name, kind, ..fixture::config_set_submission(state) };
-        let plan = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = JobPlan { error: None, ..plan };
+        let plan = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobReadsWritesAndOutput { error: None, ..plan };
         Body::RunOnce(Box::new(SingleEntryJobProposal {
             submission,
             plan,

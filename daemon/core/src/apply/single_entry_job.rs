@@ -6,7 +6,7 @@ use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
 use crate::idempotency_keys::RequestIdLookup;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
-use crate::raft_proposal::{JobPlan, JobSubmission, SingleEntryJobProposal};
+use crate::raft_proposal::{JobReadsWritesAndOutput, JobSubmission, SingleEntryJobProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -61,14 +61,14 @@ impl State {
         for stage in [Stage::Submitted, Stage::Scheduled, Stage::Executed] {
             entry.emit_stage_event(&job.record, stage, at(run.times.executed));
         }
-        self.end_job(entry, job, &run.plan, pending, at(run.times.finished))
+        self.end_job_and_commit_writes(entry, job, &run.plan, pending, at(run.times.finished))
     }
 
     /// Evaluates the writes that a job has planned, without changing State. An unsuccessful job has
     /// no writes.
     pub(super) fn stage_successful_job_writes(
         &self,
-        plan: &JobPlan,
+        plan: &JobReadsWritesAndOutput,
     ) -> Result<Option<StagedStateChanges>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
@@ -96,7 +96,7 @@ impl State {
                 }
             }
         }
-        if let Err(error) = self.check_plan_usable(submission) {
+        if let Err(error) = self.check_saved_plan_usable(submission) {
             return Some(ApplyResult::Refused(error));
         }
         (self.jobs.len() >= limits::LIVE_JOBS_MAX).then(|| {
@@ -116,7 +116,7 @@ impl State {
             self.requests.insert(&submission.user, key, id, clock, wall);
         }
         let mut job = Job::from_submission(submission, sequence, self.clock_us);
-        self.mark_plan_used(&mut job);
+        self.mark_saved_plan_used(&mut job);
         if let Some(plugin) = submission.controls.as_ref().and_then(|them| them.plugin.as_ref()) {
             job.set_result_plan_field("plugin", serde_json::json!(plugin));
         }
@@ -161,26 +161,26 @@ impl State {
     }
 
     /// Ends a job with its plan's outcome, and commits the plan's writes as a new revision.
-    pub(super) fn end_job(
+    pub(super) fn end_job_and_commit_writes(
         &mut self,
         entry: &mut ApplyContext,
         mut job: Job,
-        plan: &JobPlan,
+        plan: &JobReadsWritesAndOutput,
         pending: Option<StagedStateChanges>,
         time: Time,
     ) -> ApplyResult {
-        let refusal = self.failure_from_change_checks(&job, plan, pending.as_ref());
+        let refusal = self.failed_plan_if_change_rejected(&job, plan, pending.as_ref());
         let pending = pending.filter(|_| refusal.is_none());
         let plan = refusal.as_ref().unwrap_or(plan);
         if plan.dry_run.is_some() {
             job.record_mut().result.result_plan = plan.dry_run.clone();
         }
         if plan.outcome == Outcome::Ok {
-            self.save_plan_or_arm_revert(&mut job, pending.as_ref());
+            self.save_plan_or_start_revert_timer(&mut job, pending.as_ref());
         }
         let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
         if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
-            self.apply_file_change(change, &job.record.job);
+            self.apply_bucket_file_change(change, &job.record.job);
         }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
@@ -267,7 +267,10 @@ mod tests {
             ApplyResult::Job { .. }
         ));
         for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
-            let plan = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+            let plan = JobReadsWritesAndOutput {
+                error: None,
+                ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            };
             let submission = with_lock(&state, inputs);
             let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };
             let answer = apply_next_entry(&mut state, Body::RunOnce(Box::new(run))).0;

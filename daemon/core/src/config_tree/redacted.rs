@@ -1,6 +1,6 @@
 //! Serializes a configuration for users, with each secret replaced by its digest.
 
-use super::{ConfigNode, sealed_digest};
+use super::{ConfigNode, sealed_secret_digest};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigNode);
 impl Serialize for RedactedConfigNode<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            ConfigNode::Leaf(leaf) if sealed_digest(&leaf.value).is_none() => {
+            ConfigNode::Leaf(leaf) if sealed_secret_digest(&leaf.value).is_none() => {
                 leaf.value.serialize(out)
             }
             ConfigNode::Leaf(leaf) => redact(&leaf.value).serialize(out),
@@ -24,5 +24,5 @@ impl Serialize for RedactedConfigNode<'_> {
 
 /// A leaf's value as users see it, with a sealed secret replaced by its digest.
 pub(super) fn redact(value: &Value) -> Value {
-    sealed_digest(value).map_or_else(|| value.clone(), |digest| json!({"secret": digest}))
+    sealed_secret_digest(value).map_or_else(|| value.clone(), |digest| json!({"secret": digest}))
 }

@@ -2,7 +2,7 @@
 //!
 //! Every start of PostgreSQL is a start as a standby, and only an election makes a primary. The
 //! driver observes the server and calls [`PostgresAgentStateMachine::next_action`]. It must make
-//! [`PostgresDataMetadata`] durable before it performs the action or sends the status.
+//! [`PostgresAgentDurableState`] durable before it performs the action or sends the status.
 
 pub mod observations_and_actions;
 mod primary;
@@ -35,7 +35,7 @@ fn retry_delay_ms(failures: u32) -> u64 {
 /// The durable record of an instance, stored beside its data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PostgresDataMetadata {
+pub struct PostgresAgentDurableState {
     /// The database's `DatabaseFailoverState::base` at the time when this data directory was
     /// filled. If the two differ, the database's data has been replaced and this copy is obsolete.
     pub base: u64,
@@ -65,7 +65,7 @@ pub struct PostgresDataMetadata {
 /// The agent's state machine. Only `metadata` outlives the process.
 #[derive(Clone, Debug, Default)]
 pub struct PostgresAgentStateMachine {
-    pub metadata: PostgresDataMetadata,
+    pub metadata: PostgresAgentDurableState,
     /// Whether the driver should check that the primary is ready.
     pub needs_primary_check: bool,
     in_epoch: PostgresAgentEpochState,
@@ -115,7 +115,7 @@ struct PostgresAgentEpochState {
 }
 
 impl PostgresAgentStateMachine {
-    pub fn new(metadata: PostgresDataMetadata) -> PostgresAgentStateMachine {
+    pub fn new(metadata: PostgresAgentDurableState) -> PostgresAgentStateMachine {
         PostgresAgentStateMachine { metadata, ..PostgresAgentStateMachine::default() }
     }
 
@@ -142,7 +142,7 @@ impl PostgresAgentStateMachine {
             spec.failover.base == self.metadata.base && spec.failover.epoch < self.metadata.epoch;
         let action = if spec.failover.held {
             None
-        } else if self.must_fence_isolated_primary(seen) {
+        } else if self.should_stop_isolated_primary(seen) {
             Some(PostgresAgentAction::StopImmediately)
         } else if is_spec_fresh && !is_spec_older {
             self.reconcile_with_spec(spec, seen)
@@ -182,7 +182,8 @@ impl PostgresAgentStateMachine {
         let is_streaming = seen.last_poll_result().is_some_and(|poll| poll.is_streaming);
         self.streaming_since_ms =
             self.streaming_since_ms.or(Some(seen.now_ms)).filter(|_| is_streaming);
-        if self.streams_steadily(seen) || seen.last_poll_result().is_some() && seen.settings.is_open
+        if self.is_streaming_steadily(seen)
+            || seen.last_poll_result().is_some() && seen.settings.is_open
         {
             self.failures = 0;
             self.in_epoch.is_rebuild_unproven = false;
@@ -193,7 +194,7 @@ impl PostgresAgentStateMachine {
     /// Whether the standby has streamed without interruption for a while. A single poll is not
     /// enough, because a standby also streams briefly on each attempt to fetch WAL that its primary
     /// no longer has.
-    fn streams_steadily(&self, seen: &PostgresAgentObservation) -> bool {
+    fn is_streaming_steadily(&self, seen: &PostgresAgentObservation) -> bool {
         self.streaming_since_ms.is_some_and(|since_ms| seen.now_ms - since_ms >= STEADY_STREAM_MS)
     }
 
@@ -219,7 +220,7 @@ impl PostgresAgentStateMachine {
     /// Whether a primary that has lost contact with the cluster's master, and cannot acknowledge
     /// commits, should stop. Stopping disconnects the clients whose commits are blocked. It is not
     /// needed for safety.
-    fn must_fence_isolated_primary(&self, seen: &PostgresAgentObservation) -> bool {
+    fn should_stop_isolated_primary(&self, seen: &PostgresAgentObservation) -> bool {
         let lacks_standby = seen.settings.synchronous != SynchronousStandbyNames::Off
             && seen.now_ms - self.standby_seen_ms >= FENCE_AFTER_MS;
         self.may_have_been_promoted(seen)
@@ -279,7 +280,8 @@ impl PostgresAgentStateMachine {
             return PostgresAgentAction::StopImmediately;
         }
         let reported = (spec.failover.won_epoch, spec.raft_id);
-        self.metadata = PostgresDataMetadata { reported, ..PostgresDataMetadata::default() };
+        self.metadata =
+            PostgresAgentDurableState { reported, ..PostgresAgentDurableState::default() };
         self.update_metadata(spec, seen);
         PostgresAgentAction::InstallSeed
     }
@@ -376,7 +378,7 @@ impl PostgresAgentStateMachine {
 
     /// Records that the data now is a copy of the primary's, by a rewind or a rebuild.
     pub fn record_resync_finished(&mut self, spec: &PostgresInstanceSpec) {
-        self.metadata = PostgresDataMetadata {
+        self.metadata = PostgresAgentDurableState {
             base: spec.failover.base,
             // A rewind that finds no divergence copies nothing, so stale data stays stale.
             raft_id: if self.in_epoch.needs_rebuild { spec.raft_id } else { self.metadata.raft_id },
@@ -384,7 +386,7 @@ impl PostgresAgentStateMachine {
             copied_in_epoch: spec.failover.epoch,
             has_superuser_password: true,
             restart: self.metadata.restart,
-            ..PostgresDataMetadata::default()
+            ..PostgresAgentDurableState::default()
         };
         self.in_epoch = PostgresAgentEpochState {
             epoch: spec.failover.epoch,

@@ -42,7 +42,7 @@ impl PostgresAgentStateMachine {
             if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
                 return Some(PostgresAgentAction::RestartWithLowerLimits);
             }
-            return self.manage_primary(spec, seen, poll);
+            return self.reconcile_running_primary(spec, seen, poll);
         }
         let has_won = self.metadata.reported == (epoch, spec.raft_id)
             && self.is_data_trusted(spec)
@@ -63,14 +63,14 @@ impl PostgresAgentStateMachine {
             return None;
         }
         // `synchronous_standby_names` still matches no standby, so the promoted server acknowledges
-        // no commit until `manage_primary` sets the real names.
+        // no commit until `reconcile_running_primary` sets the real names.
         self.metadata.promoted_epoch = epoch;
         self.metadata.is_promoted = true;
         self.metadata.was_stopped_by_job = false;
         Some(PostgresAgentAction::Promote { from: position.timeline, epoch })
     }
 
-    fn manage_primary(
+    fn reconcile_running_primary(
         &mut self,
         spec: &PostgresInstanceSpec,
         seen: &PostgresAgentObservation,
@@ -108,7 +108,7 @@ impl PostgresAgentStateMachine {
             }
             Some(_) => {}
         }
-        if self.have_standbys_flushed(spec, poll) {
+        if self.has_sync_standby_flushed_wal(spec, poll) {
             self.in_epoch.confirmed = Some(generation);
         }
         None
@@ -116,7 +116,7 @@ impl PostgresAgentStateMachine {
 
     /// Whether one of the current synchronous standbys has flushed all WAL that was written before
     /// commits began to wait for these standbys.
-    fn have_standbys_flushed(
+    fn has_sync_standby_flushed_wal(
         &mut self,
         spec: &PostgresInstanceSpec,
         poll: &PostgresPollResult,

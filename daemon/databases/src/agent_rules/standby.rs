@@ -6,7 +6,7 @@ use super::observations_and_actions::{
     PrimaryReadinessCheckResult, ReplicationSettings, ReplicationUpstream,
 };
 use crate::agent_protocol::PostgresInstanceSpec;
-use tiebeam_core::database_failover::{FailoverElectionRule, WalPosition};
+use tiebeam_core::database_failover::{FailoverElectionQuorum, WalPosition};
 
 /// The time for which replay must stay idle before its position counts as final, if more WAL was
 /// received than replayed. Replay can appear idle briefly although WAL remains.
@@ -80,7 +80,7 @@ impl PostgresAgentStateMachine {
             Ok(position) => position,
             Err(action) => return action,
         };
-        if self.is_data_trusted(spec) || spec.failover.needs != FailoverElectionRule::Usual {
+        if self.is_data_trusted(spec) || spec.failover.needs != FailoverElectionQuorum::Usual {
             self.metadata.reported = (spec.failover.epoch, spec.raft_id);
             self.report = Some(position);
         }
@@ -130,13 +130,13 @@ impl PostgresAgentStateMachine {
         let position = seen.last_poll_result()?.position;
         let is_on_timeline = position.timeline == state.epoch;
         if is_on_timeline && !self.is_data_trusted(spec) {
-            self.trust_once_caught_up(position, spec, seen);
+            self.trust_data_once_caught_up(position, spec, seen);
         }
         let settings = upstream(is_on_timeline && self.is_data_trusted(spec));
         (seen.settings != settings).then_some(PostgresAgentAction::Configure(settings))
     }
 
-    fn trust_once_caught_up(
+    fn trust_data_once_caught_up(
         &mut self,
         position: WalPosition,
         spec: &PostgresInstanceSpec,
@@ -171,7 +171,7 @@ impl PostgresAgentStateMachine {
     ) -> bool {
         let before = self.in_epoch.stalled_since.take();
         let progress = match &seen.server {
-            _ if self.streams_steadily(seen) => return false,
+            _ if self.is_streaming_steadily(seen) => return false,
             PostgresServerState::Available(poll) => poll.position.lsn,
             // A server that crashes in a loop makes no progress, whatever it replays in between.
             PostgresServerState::Unavailable { progress } if self.failures == 0 => *progress,

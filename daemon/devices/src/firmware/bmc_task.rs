@@ -143,7 +143,7 @@ impl BmcTask {
 
     /// The path of the job that continues a completed task, from its `OperationTransitionedToJob`
     /// message.
-    pub fn successor_job_path(resource: &Value) -> Option<&str> {
+    pub fn successor_bmc_job_path(resource: &Value) -> Option<&str> {
         let mut arguments =
             task_messages(resource).iter().flat_map(|one| json_array_strings(&one["MessageArgs"]));
         let job = arguments.find(|path| path.starts_with('/') && path.contains("/Jobs/"));

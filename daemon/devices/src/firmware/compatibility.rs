@@ -69,8 +69,9 @@ impl FirmwareMatchPatterns {
                 Some(FirmwareMismatchReason::Model)
             }
             None => {
-                let by_alias = system.alias.as_ref().map(|alias| self.identity_mismatch(alias));
-                self.identity_mismatch(&system.is).filter(|_| by_alias != Some(None))
+                let by_alias =
+                    system.alias.as_ref().map(|alias| self.maker_or_model_mismatch(alias));
+                self.maker_or_model_mismatch(&system.is).filter(|_| by_alias != Some(None))
             }
         }
     }
@@ -88,7 +89,7 @@ impl FirmwareMatchPatterns {
         by_id.max(pci.map(|pci| matches_any_pattern(&self.pci, pci)))
     }
 
-    fn identity_mismatch(&self, is: &HardwareIdentity) -> Option<FirmwareMismatchReason> {
+    fn maker_or_model_mismatch(&self, is: &HardwareIdentity) -> Option<FirmwareMismatchReason> {
         if is_excluded_by_patterns(&self.makers, is.maker.as_ref()) {
             return Some(FirmwareMismatchReason::Maker);
         }

@@ -46,7 +46,7 @@ pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<PackagedImageDescrip
         _ => vec![all],
     };
     let read_one = |mut node: Node| {
-        node.keep_strings(&["/fits", "/models", "/tags"]);
+        node.stringify_scalars_at(&["/fits", "/models", "/tags"]);
         parse_image_description(node.to_value().map_err(|why| why.to_string())?)
     };
     nodes.into_iter().map(read_one).collect()

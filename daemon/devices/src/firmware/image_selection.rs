@@ -43,7 +43,7 @@ pub struct FirmwareImageSelector<'a> {
 }
 
 impl<'a> FirmwareImageSelector<'a> {
-    fn rollback_image(self) -> Option<NamedImage<'a>> {
+    fn image_of_running_version(self) -> Option<NamedImage<'a>> {
         self.image_for_version(&self.item.version)
     }
 
@@ -68,7 +68,8 @@ impl<'a> FirmwareImageSelector<'a> {
         {
             return None;
         }
-        if let Some(running) = self.rollback_image().and_then(|(_, running)| running.release_time())
+        if let Some(running) =
+            self.image_of_running_version().and_then(|(_, running)| running.release_time())
         {
             return Some(released.cmp(&running));
         }
@@ -81,7 +82,7 @@ impl<'a> FirmwareImageSelector<'a> {
     }
 
     fn running_version_key(self) -> Option<FirmwareVersionSortKey> {
-        self.rollback_image().map_or_else(
+        self.image_of_running_version().map_or_else(
             || FirmwareVersionSortKey::parse(&self.item.version),
             |(_, image)| image.version_key(),
         )
@@ -202,7 +203,7 @@ impl<'a> FirmwareImageSelector<'a> {
 
     /// A note for the operator if the BMC holds the only copy of the version to roll back to.
     pub fn bmc_only_rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
-        let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
+        let is_only_way = image.bmc_keeps_previous && self.image_of_running_version().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }
 
@@ -226,7 +227,7 @@ impl<'a> FirmwareImageSelector<'a> {
             }
             _ if !request.no_way_back
                 && !image.bmc_keeps_previous
-                && self.rollback_image().is_none() =>
+                && self.image_of_running_version().is_none() =>
             {
                 "no image of the running version is stored; `no_way_back: true` allows that"
             }

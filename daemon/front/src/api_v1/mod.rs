@@ -13,7 +13,7 @@ use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
 use super::request_credentials::{
-    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+    CredentialExtractionResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
 use super::request_router::authenticate;
@@ -78,7 +78,7 @@ pub fn is_browser_navigation(parts: &Parts) -> bool {
     parts.method == Method::GET
         && (is_api_path(parts.uri.path())
             || web_console::allowed_methods(parts.uri.path()).is_some()
-            || web_console::is_browser_at_root(parts))
+            || web_console::is_browser_get_of_root_path(parts))
         && header("sec-fetch-mode") == Some(b"navigate")
         && header("sec-fetch-dest").is_none_or(|destination| destination == b"document")
 }
@@ -92,7 +92,7 @@ pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpR
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let UnverifiedCredentials::Login(credentials) =
+    let CredentialExtractionResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(parts);

@@ -39,7 +39,7 @@ pub(super) async fn start_job_from_post(
         return Err(RpcError::invalid(field, "name one device").into());
     }
     let call = match rule {
-        Some(rule) => job_call_for_advice(context, device, rule).await?,
+        Some(rule) => job_call_from_advice_rule(context, device, rule).await?,
         None => job_call_for_task(device, task),
     };
     let reason =
@@ -105,7 +105,7 @@ fn job_call_for_hold_task(device: &str, task: &str, reason: Option<&str>) -> Opt
 
 /// The job call that an advice rule currently recommends for a device. The rule is evaluated again,
 /// because the HTML page that offered the action may be hours old.
-async fn job_call_for_advice(
+async fn job_call_from_advice_rule(
     context: &RequestContext,
     device: &str,
     rule: &str,

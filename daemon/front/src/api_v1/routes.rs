@@ -38,24 +38,24 @@ const fn route(path: &'static str, summary: &'static str, source: ApiRouteAction
     Route { path, summary, source }
 }
 
-const fn device_status_action(checks: &'static str) -> ApiRouteAction {
+const fn device_status_route_action(checks: &'static str) -> ApiRouteAction {
     ApiRouteAction::Status { devices: "", checks }
 }
 
 /// All routes. The first route also handles a request for `/api/v1` itself.
 pub static ROUTES: [Route; 16] = [
-    route("/status", "Devices", device_status_action("")),
-    route("/status/cmd/uptime", "One check", device_status_action("uptime")),
-    route("/status/cmd/df", "Free space in GiB", device_status_action("df")),
-    route("/status/cmd/df/{path}", "Free space in GiB", device_status_action("df:/{}")),
+    route("/status", "Devices", device_status_route_action("")),
+    route("/status/cmd/uptime", "One check", device_status_route_action("uptime")),
+    route("/status/cmd/df", "Free space in GiB", device_status_route_action("df")),
+    route("/status/cmd/df/{path}", "Free space in GiB", device_status_route_action("df:/{}")),
     route("/status/{name}", "One check, or one device", ApiRouteAction::CheckOrDevice),
-    route("/status-{check}", "One check", device_status_action("{}")),
-    route("/df", "Free space in GiB", device_status_action("df")),
-    route("/df/{path}", "Free space in GiB", device_status_action("df:/{}")),
+    route("/status-{check}", "One check", device_status_route_action("{}")),
+    route("/df", "Free space in GiB", device_status_route_action("df")),
+    route("/df/{path}", "Free space in GiB", device_status_route_action("df:/{}")),
     route(
         "/hostinfo",
         "Facts of a device",
-        device_status_action("all,health,boot,uptime,load,users,jobs"),
+        device_status_route_action("all,health,boot,uptime,load,users,jobs"),
     ),
     route(
         "/sinfo",

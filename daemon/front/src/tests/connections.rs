@@ -195,7 +195,7 @@ async fn a_new_certificate_leaves_open_connections_alone() {
 async fn a_join_connection_cannot_bypass_required_client_certificates() {
     let running = start_with_timers(ClientCertMode::Required, ConnectionTimeouts::default()).await;
     let (chain, key) = running.authority.issue("n11", None);
-    running.tls.set_join_chain(chain, key).unwrap();
+    running.tls.set_join_certificate_chain(chain, key).unwrap();
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;
     joining.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut joining).await.status, 403);

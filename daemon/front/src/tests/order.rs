@@ -63,7 +63,7 @@ async fn a_single_login_call_needs_no_login() {
     assert_challenges(&running.post("/", None, &format!("[{good}]")).await);
     let padded = format!("{good}{}", " ".repeat(4096));
     assert_challenges(&running.post("/", None, &padded).await);
-    let mut others = running.front.shared.admission.new_body_permit();
+    let mut others = running.front.shared.admission.new_body_memory_permit();
     assert!(others.try_add(BODIES_BYTES_MAX));
     assert_eq!(running.post("/", None, &good).await.status, 503, "nobody has looked at it");
     drop(others);

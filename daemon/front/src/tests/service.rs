@@ -232,7 +232,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         }
     }
 
-    fn confirm_master(&self) -> BoxFuture<'static, bool> {
+    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool> {
         let here = self.master_location() == MasterLocation::Here;
         async move { here }.boxed()
     }

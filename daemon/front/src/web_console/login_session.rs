@@ -5,7 +5,7 @@
 use crate::http_connection::HttpConnection;
 use crate::http_response::{self, HttpResponse};
 use crate::request_body;
-use crate::request_credentials::UnverifiedCredentials;
+use crate::request_credentials::CredentialExtractionResult;
 use crate::request_metadata::request_facts;
 use crate::request_router::authenticate;
 use crate::rpc_dispatch::RequestContext;
@@ -56,10 +56,10 @@ fn session_token_from_cookie(
 pub fn extract_session_credentials(
     headers: &HeaderMap,
     service: &dyn DaemonApiService,
-) -> UnverifiedCredentials {
+) -> CredentialExtractionResult {
     let both = session_token_from_cookie(headers, service).zip(session_key_from_header(headers));
-    both.map_or(UnverifiedCredentials::Malformed, |(token, key)| {
-        UnverifiedCredentials::Login(RequestCredentials::Session { token, key })
+    both.map_or(CredentialExtractionResult::Malformed, |(token, key)| {
+        CredentialExtractionResult::Login(RequestCredentials::Session { token, key })
     })
 }
 

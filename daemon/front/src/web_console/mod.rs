@@ -11,7 +11,7 @@ pub use static_files::FOLDER_VARIABLE;
 
 use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
-use super::request_router::drain_and_respond;
+use super::request_router::discard_body_and_respond;
 use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -42,7 +42,7 @@ pub(crate) fn allowed_methods(path: &str) -> Option<&'static str> {
 }
 
 /// Whether the request is a browser's GET of `/`.
-pub(crate) fn is_browser_at_root(parts: &Parts) -> bool {
+pub(crate) fn is_browser_get_of_root_path(parts: &Parts) -> bool {
     let accepted = || parts.headers.get(ACCEPT).and_then(|all| all.to_str().ok());
     parts.method == Method::GET
         && parts.uri.path() == "/"
@@ -70,7 +70,7 @@ pub(crate) async fn handle_request(
     for (name, value) in security_headers {
         answer.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    drain_and_respond(&parts, body, answer).await
+    discard_body_and_respond(&parts, body, answer).await
 }
 
 async fn serve_download(connection: &HttpConnection, code: &str) -> HttpResponse {

@@ -4,7 +4,7 @@
 //! any point, each file is therefore complete, is recognized as written by this node, and can be
 //! restored.
 
-use super::TemplateStepRequest;
+use super::TemplateRenderHelperInput;
 use super::file_on_disk::{self, FileOnDisk, rename_staged_file, stage_file, staged_path};
 use super::install_record::{
     LockedTemplateFolder, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
@@ -13,14 +13,14 @@ use super::render::{READABLE_BY_OTHERS, RenderedFile};
 use super::service_commands::TemplateHookCommand;
 use std::io;
 use std::path::Path;
-use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 use tiebeamd_store::crash_point::crash_point;
 use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 
 const DIFF_CHARS_MAX: usize = 12_000;
 
 pub(super) struct ManagedFileInstaller<'a> {
-    request: &'a TemplateStepRequest,
+    request: &'a TemplateRenderHelperInput,
     folder: LockedTemplateFolder,
     record: TemplateInstallRecord,
     /// Whether the service may have read files that this installation wrote.
@@ -31,7 +31,7 @@ fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_>
     move |error| format!("{}: {error}", path.display())
 }
 
-fn expected_versions(files: &[RenderedFile]) -> OwnVersions {
+fn expected_file_versions(files: &[RenderedFile]) -> OwnVersions {
     files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
 }
 
@@ -55,13 +55,16 @@ fn describe_change(file: &RenderedFile, old: Option<&FileOnDisk>) -> String {
     diff.unified_diff().header(&path, &path).to_string()
 }
 
-fn run_service_command(name: &str, command: Option<&TemplateHookCommand>) -> Result<(), String> {
+fn run_optional_hook_command(
+    name: &str,
+    command: Option<&TemplateHookCommand>,
+) -> Result<(), String> {
     command.map_or(Ok(()), |command| command.run(name, Path::new("")))
 }
 
 impl<'a> ManagedFileInstaller<'a> {
     pub fn new(
-        request: &'a TemplateStepRequest,
+        request: &'a TemplateRenderHelperInput,
         folder: LockedTemplateFolder,
     ) -> Result<ManagedFileInstaller<'a>, String> {
         let record = folder.read().map_err(prefix_error_with_path(&request.record_folder))?;
@@ -74,7 +77,7 @@ impl<'a> ManagedFileInstaller<'a> {
 
     /// The reason not to overwrite the file on disk, if it was created or edited outside of this
     /// template.
-    fn overwrite_conflict(
+    fn overwrite_refusal_reason(
         &self,
         file: &RenderedFile,
         old: Option<&FileOnDisk>,
@@ -92,7 +95,8 @@ impl<'a> ManagedFileInstaller<'a> {
         let read = |file: &RenderedFile| {
             let old =
                 file_on_disk::read_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
-            match self.overwrite_conflict(file, old.as_ref()).filter(|_| !self.request.force) {
+            match self.overwrite_refusal_reason(file, old.as_ref()).filter(|_| !self.request.force)
+            {
                 Some(why) => {
                     Err(format!("{} {why}; `force: true` overwrites it", file.path.display()))
                 }
@@ -106,16 +110,17 @@ impl<'a> ManagedFileInstaller<'a> {
         &self,
         files: &[RenderedFile],
         olds: &[Option<FileOnDisk>],
-    ) -> RolloutReport {
+    ) -> TemplateRolloutStepResult {
         let mut changed = files
             .iter()
             .zip(olds)
             .filter(|(file, old)| !is_up_to_date(file, old.as_ref()))
             .peekable();
-        let mut report = RolloutReport::default();
+        let mut report = TemplateRolloutStepResult::default();
         report.is_changed = changed.peek().is_some() || self.record.is_reload_due;
-        report.needs_install = report.is_changed || self.record.own != expected_versions(files);
-        if self.request.step == RolloutStep::Diff {
+        report.needs_install =
+            report.is_changed || self.record.own != expected_file_versions(files);
+        if self.request.step == TemplateRolloutStep::Diff {
             let diff: String =
                 changed.map(|(file, old)| describe_change(file, old.as_ref())).collect();
             report.diff = diff.chars().take(DIFF_CHARS_MAX).collect();
@@ -123,7 +128,10 @@ impl<'a> ManagedFileInstaller<'a> {
         report
     }
 
-    pub fn compare_with_disk(&self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
+    pub fn compare_with_disk(
+        &self,
+        files: &[RenderedFile],
+    ) -> Result<TemplateRolloutStepResult, String> {
         Ok(self.build_change_report(files, &self.read_old_files(files)?))
     }
 
@@ -153,7 +161,7 @@ impl<'a> ManagedFileInstaller<'a> {
         };
         for (file, old) in files.iter().zip(olds) {
             if let Some(old) = old {
-                if self.overwrite_conflict(file, Some(old)).is_some() {
+                if self.overwrite_refusal_reason(file, Some(old)).is_some() {
                     self.back_up_overwritten_file(&file.path, old)
                         .map_err(prefix_error_with_path(&self.request.replaced_folder))?;
                 }
@@ -177,7 +185,8 @@ impl<'a> ManagedFileInstaller<'a> {
                 .map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.staged");
         }
-        let early_check = request.check.as_ref().filter(|check| check.takes_staged_file());
+        let early_check =
+            request.check.as_ref().filter(|check| check.has_staged_file_placeholder());
         if let Some((check, file)) = early_check.zip(changed.first()) {
             check.run("check", &staged_path(&file.path))?;
         }
@@ -185,16 +194,19 @@ impl<'a> ManagedFileInstaller<'a> {
             rename_staged_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.renamed");
         }
-        run_service_command("check", request.check.as_ref().filter(|_| early_check.is_none()))?;
+        run_optional_hook_command(
+            "check",
+            request.check.as_ref().filter(|_| early_check.is_none()),
+        )?;
         crash_point("render.checked");
         self.has_reloaded = true;
-        run_service_command("reload", request.reload.as_ref())?;
+        run_optional_hook_command("reload", request.reload.as_ref())?;
         crash_point("render.reloaded");
-        run_service_command("verify", request.verify.as_ref())?;
+        run_optional_hook_command("verify", request.verify.as_ref())?;
         request.peers.check()
     }
 
-    pub fn install(&mut self, files: &[RenderedFile]) -> Result<RolloutReport, String> {
+    pub fn install(&mut self, files: &[RenderedFile]) -> Result<TemplateRolloutStepResult, String> {
         let olds = self.read_old_files(files)?;
         let mut report = self.build_change_report(files, &olds);
         if report.is_changed {
@@ -208,22 +220,23 @@ impl<'a> ManagedFileInstaller<'a> {
                 Err(also) => format!("{why}, and the old files may not be in use: {also}"),
             })?;
         }
-        self.record.own = expected_versions(files);
+        self.record.own = expected_file_versions(files);
         self.record.is_reload_due = false;
         self.save_record()?;
         crash_point("render.finished");
         // Report a change whenever the undo record belongs to this job. An earlier run for the same
         // job may have installed the files and been killed before it could report.
-        report.is_changed = self.was_installed_by_job();
+        report.is_changed = self.was_installed_by_current_job();
         Ok(report)
     }
 
-    fn was_installed_by_job(&self) -> bool {
+    fn was_installed_by_current_job(&self) -> bool {
         self.record.undo.as_ref().is_some_and(|undo| undo.job == self.request.job)
     }
 
-    pub fn undo_install_of_job(&mut self) -> Result<(), String> {
-        let Some(undo) = self.record.undo.as_ref().filter(|_| self.was_installed_by_job()) else {
+    pub fn undo_install_by_current_job(&mut self) -> Result<(), String> {
+        let Some(undo) = self.record.undo.as_ref().filter(|_| self.was_installed_by_current_job())
+        else {
             return Ok(());
         };
         for (path, old) in &undo.files {
@@ -259,7 +272,10 @@ impl<'a> ManagedFileInstaller<'a> {
                 .map_err(prefix_error_with_path(path))?;
             crash_point("render.restored");
         }
-        run_service_command("reload", self.request.reload.as_ref().filter(|_| self.has_reloaded))?;
+        run_optional_hook_command(
+            "reload",
+            self.request.reload.as_ref().filter(|_| self.has_reloaded),
+        )?;
         self.record = TemplateInstallRecord { own: undo.own, is_reload_due: false, undo: None };
         self.save_record()
     }

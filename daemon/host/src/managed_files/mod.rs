@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
-pub use service_commands::{PeerReachabilityCheck, TemplateHookCommand};
+pub use service_commands::{PeerReachabilityRequirement, TemplateHookCommand};
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
@@ -37,9 +37,9 @@ pub struct ManagedFileSpec {
 
 /// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
 #[derive(Serialize, Deserialize)]
-pub struct TemplateStepRequest {
+pub struct TemplateRenderHelperInput {
     pub job: String,
-    pub step: RolloutStep,
+    pub step: TemplateRolloutStep,
     pub force: bool,
     pub files: Vec<ManagedFileSpec>,
     pub values: Value,
@@ -49,20 +49,22 @@ pub struct TemplateStepRequest {
     pub check: Option<TemplateHookCommand>,
     pub reload: Option<TemplateHookCommand>,
     pub verify: Option<TemplateHookCommand>,
-    pub peers: PeerReachabilityCheck,
+    pub peers: PeerReachabilityRequirement,
     pub record_folder: PathBuf,
     /// The folder for copies of the files that `force` overwrites.
     pub replaced_folder: PathBuf,
     pub result_path: PathBuf,
 }
 
-fn run_step(request: &TemplateStepRequest) -> Result<RolloutReport, String> {
+fn run_step(request: &TemplateRenderHelperInput) -> Result<TemplateRolloutStepResult, String> {
     let folder = LockedTemplateFolder::lock(&request.record_folder)
         .map_err(|error| format!("the node's record: {error}"))?;
     let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
     match request.step {
-        RolloutStep::Restore => rollout.undo_install_of_job().map(|()| RolloutReport::default()),
-        RolloutStep::Install => rollout.install(&render::render_files(request)?),
+        TemplateRolloutStep::Restore => {
+            rollout.undo_install_by_current_job().map(|()| TemplateRolloutStepResult::default())
+        }
+        TemplateRolloutStep::Install => rollout.install(&render::render_files(request)?),
         _ => rollout.compare_with_disk(&render::render_files(request)?),
     }
 }
@@ -71,12 +73,12 @@ pub fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    let Ok(request) = serde_json::from_str::<TemplateStepRequest>(&input) else {
+    let Ok(request) = serde_json::from_str::<TemplateRenderHelperInput>(&input) else {
         eprintln!("tiebeamd: only the daemon starts `render`");
         return ExitCode::FAILURE;
     };
     let report = run_step(&request).unwrap_or_else(|error| {
-        let mut report = RolloutReport::default();
+        let mut report = TemplateRolloutStepResult::default();
         report.error = Some(error);
         report
     });

@@ -2,7 +2,7 @@
 //! error's kind, because values may be secret.
 
 use super::file_on_disk::FileHashAndPermissions;
-use super::{ManagedFileSpec, TemplateStepRequest};
+use super::{ManagedFileSpec, TemplateRenderHelperInput};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
@@ -39,7 +39,7 @@ fn render_text(text: &str, values: &Value) -> Result<String, String> {
 }
 
 fn render_file(
-    request: &TemplateStepRequest,
+    request: &TemplateRenderHelperInput,
     file: &ManagedFileSpec,
 ) -> Result<RenderedFile, String> {
     let content = render_text(&file.text, &request.values)?;
@@ -63,7 +63,9 @@ fn data_segment_bytes() -> Option<u64> {
 
 /// Renders all files under a memory limit. The limit is lifted afterwards, because the template's
 /// `check`, `reload` and `verify` commands would inherit it.
-pub(super) fn render_files(request: &TemplateStepRequest) -> Result<Vec<RenderedFile>, String> {
+pub(super) fn render_files(
+    request: &TemplateRenderHelperInput,
+) -> Result<Vec<RenderedFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
     if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {
         let _ = setrlimit(Resource::RLIMIT_DATA, soft.min(used + MEMORY_BYTES_MAX), hard);

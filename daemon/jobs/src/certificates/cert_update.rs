@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
         locks: |_, _| vec![JobPathLock::write("ssl")],
-        precheck: refuse_key_in_cert_params,
+        precheck: refuse_private_key_in_cert,
         ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(cert_update(run)),
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
 
 /// Refuses a private key in `cert` or `ca`. Those are stored and shown in plaintext, and many PEM
 /// files also contain the key.
-fn refuse_key_in_cert_params(params: &Params) -> Result<(), RpcError> {
+fn refuse_private_key_in_cert(params: &Params) -> Result<(), RpcError> {
     for name in ["cert", "ca"] {
         let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
         if text.contains("PRIVATE KEY-----") {

@@ -93,7 +93,7 @@ pub(crate) async fn check_bucket_copies_remain(run: &Run, node: u32) -> Result<(
     lacking.retain(|voter| *voter != node);
     let lacking_max = lacking.len().saturating_sub(1) / 2;
     for _ in 0..POLLS_MAX {
-        let asked = lacking.iter().map(|voter| run.world().files().has_all_files(*voter));
+        let asked = lacking.iter().map(|voter| run.environment().files().has_all_files(*voter));
         let mut answers = futures_util::future::join_all(asked).await.into_iter();
         lacking.retain(|_| answers.next() != Some(true));
         if lacking.len() <= lacking_max {
@@ -158,7 +158,7 @@ pub(crate) async fn step_down_if_master(run: &Run, node: u32) -> Result<(), JobE
     if run.master_node_id() != node {
         return Ok(());
     }
-    run.world().report_progress(10, "another voter becomes the master first");
+    run.environment().report_progress(10, "another voter becomes the master first");
     run.cluster().transfer_leadership(&[]).await?;
     Err(JobError::failed("the job goes on on the new master"))
 }

@@ -98,7 +98,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         membership_checks::check_bucket_copies_remain(run, node).await?;
     }
     NodeDatabaseEvacuation { run, node, stops_instances: true, remedy: None }
-        .move_primaries_away(&[])
+        .switch_over_primaries(&[])
         .await?;
     if role.voter {
         membership_checks::step_down_if_master(run, node).await?;
@@ -117,7 +117,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
 
 /// Declines the removal of a node that runs an instance of a database, unless it is forced.
 fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     let mut databases = tiebeam_databases::database_config::databases(&state).into_values();
     match databases.find(|database| database.instance_nodes().contains(&node)) {
         Some(database) if !run.bool_param("force", false) => Err(JobError::Declined(format!(
@@ -195,7 +195,7 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnN
         key: format!("remove-n{node}"),
         deadline_s: CHILD_DEADLINE_S,
     };
-    let record = match run.world().run_child(child).await {
+    let record = match run.environment().run_child(child).await {
         Ok(record) => record,
         Err(error) => return JobResultOnNode::from_result(&Err(error)),
     };

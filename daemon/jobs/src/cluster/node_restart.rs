@@ -59,7 +59,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_restart(run: Run) -> Result<Value, JobError> {
-    let instances = run.memoize_across_reruns("runs", current_daemon_instances(&run)).await?;
+    let instances = run.memoize_across_reruns("runs", daemons_in_restart_order(&run)).await?;
     let mut output = Value::from_iter(
         instances.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
     );
@@ -85,7 +85,7 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 }
 
 /// The nodes in restart order, each with the id of its current daemon instance.
-async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
+async fn daemons_in_restart_order(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
     let mut nodes = node_selector::nodes_from_param(run, "nodes")?;
     let mut runs = Vec::new();
     nodes.sort_by_key(|node| *node == run.master_node_id());
@@ -98,7 +98,7 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
             }
             Some(instance) => runs.push((node, instance.run)),
         }
-        if let Some(databases) = databases_to_switch_over(run, node) {
+        if let Some(databases) = database_evacuation_for_restart(run, node) {
             databases.check_all_stay_writable().await?;
         }
     }
@@ -109,7 +109,7 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 /// `switchover: false`. PostgreSQL keeps running without the daemon. However, load balancers cannot
 /// find the primary until the daemon is back, and losing a standby in that time would block
 /// commits.
-fn databases_to_switch_over(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
+fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
     let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };
     run.bool_param("switchover", true).then_some(databases)
@@ -118,20 +118,20 @@ fn databases_to_switch_over(run: &Run, node: u32) -> Option<NodeDatabaseEvacuati
 /// Waits briefly until the other voters form an online majority, and declines otherwise. The check
 /// is skipped for one or two voters, which cannot restart without an outage.
 async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobError> {
-    let world = run.world();
+    let environment = run.environment();
     let since_us = run.clock().cluster_time_us();
     for _ in 0..CONTACT_POLLS {
-        let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
+        let voters = Vec::from_iter(environment.latest_state().voters().map(|(voter, _)| voter));
         let is_available = |other: &&u32| {
             **other != node
-                && world.cluster().node_state(**other) == MemberLiveness::Online
-                && world.cluster().is_caught_up(**other)
-                && world.cluster().heard_from_node_since(**other, since_us)
+                && environment.cluster().node_state(**other) == MemberLiveness::Online
+                && environment.cluster().is_caught_up(**other)
+                && environment.cluster().heard_from_node_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(is_available).count() > voters.len() / 2 {
             return Ok(());
         }
-        world.clock().sleep(POLL_MS).await;
+        environment.clock().sleep(POLL_MS).await;
     }
     Err(JobError::Declined("the other voters that answer are no majority".to_owned()))
 }
@@ -139,24 +139,24 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
 /// Restarts one node's daemon and returns the version that runs afterwards. A stopping master
 /// transfers leadership by itself. `next` has the nodes that are still to be restarted.
 async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<String, JobError> {
-    let world = run.world();
+    let environment = run.environment();
     let term = run.raft_term();
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
             // Move database primaries off the node before reading the start time, so that the
             // switchover does not count against `timeout_s`.
-            if let Some(databases) = databases_to_switch_over(run, node) {
-                databases.move_primaries_away(next).await?;
+            if let Some(databases) = database_evacuation_for_restart(run, node) {
+                databases.switch_over_primaries(next).await?;
             }
-            Ok(world.clock().cluster_time_us())
+            Ok(environment.clock().cluster_time_us())
         })
         .await?;
     let timeout_s = run.int_param("timeout_s").map_or(300, i64::unsigned_abs);
     while run.raft_term() == term
-        && world.clock().cluster_time_us() < began_us + timeout_s * 1_000_000
+        && environment.clock().cluster_time_us() < began_us + timeout_s * 1_000_000
     {
         run.ensure_not_stopped()?;
-        match world
+        match environment
             .cluster()
             .query_or_restart_daemon(node, String::new())
             .await
@@ -165,11 +165,11 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
             Some(instance) if instance.run != old => return Ok(instance.version),
             Some(instance) => {
                 check_majority_during_restart(run, node).await?;
-                world.cluster().query_or_restart_daemon(node, instance.run).await;
+                environment.cluster().query_or_restart_daemon(node, instance.run).await;
             }
             None => {}
         }
-        world.clock().sleep(POLL_MS).await;
+        environment.clock().sleep(POLL_MS).await;
     }
     Err(JobError::Failed(format!("it is not ready after {timeout_s} s; see its journal")))
 }

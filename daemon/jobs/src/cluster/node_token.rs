@@ -83,8 +83,8 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     let fingerprint = fingerprint.get(..FINGERPRINT_DIGITS).unwrap_or(&fingerprint);
     let id = derive_token_id(&run);
     let form = format!("tbj1.{id}.{{}}.{fingerprint}");
-    let hash = run.derive_templated_secret("token", "join", &id, &form);
-    run.derive_templated_secret("join", "join", &id, &join_command_line(&run, node, &form));
+    let hash = run.derive_formatted_output_secret("token", "join", &id, &form);
+    run.derive_formatted_output_secret("join", "join", &id, &join_command_line(&run, node, &form));
     let ttl_s =
         run.int_param("ttl_s").and_then(|ttl| u64::try_from(ttl).ok()).unwrap_or(DEFAULT_TTL_S);
     let token = JoinToken {

@@ -5,7 +5,7 @@ use crate::cluster::node_wait_ready::{PARAMS, wait_for_nodes};
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
         description: "A node is offline when the master has not heard from it for one election \
             timeout. Returns `{offline: [node], pending: [node]}`. If a node still responds \
             after `timeout` seconds, the outcome is `timeout`.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),

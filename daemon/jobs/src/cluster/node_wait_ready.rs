@@ -4,7 +4,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
             taken up its configured role, so that a voter votes. Returns `{ready: [node], \
             pending: [node]}`. If a node is not ready after `timeout` seconds, the outcome \
             is `timeout`.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
@@ -47,7 +47,7 @@ async fn node_wait_ready(run: Run) -> Result<Value, JobError> {
 }
 
 fn is_node_ready(run: &Run, node: u32) -> bool {
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     let votes = state.members.get(&node).is_some_and(|member| member.voter);
     let role = state.config.redacted_value(&State::node_path(node).child("role"));
     run.cluster().node_state(node) == MemberLiveness::Online

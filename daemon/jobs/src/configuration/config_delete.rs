@@ -1,6 +1,6 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::app_section_writes::{check_app_path, check_expected_revision, path_write_lock};
+use crate::app_section_writes::{check_app_path, check_expected_revision, path_param_write_lock};
 use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web/port"}"#],
-        locks: path_write_lock,
+        locks: path_param_write_lock,
         precheck: check_app_path,
         scope: Some(|state, caller, params| {
             covering_permits("config_delete", state, caller, params)

@@ -1,7 +1,7 @@
 //! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::config_at_revision;
-use crate::app_section_writes::commitment_digest;
+use crate::app_section_writes::secret_commitment_digest;
 use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ fn normalize_secrets(from: &ConfigTree) -> Result<ConfigTree, JobError> {
 }
 
 fn commitments_to_secret_leaves(value: Value) -> Value {
-    if let Some(digest) = commitment_digest(&value) {
+    if let Some(digest) = secret_commitment_digest(&value) {
         return config_tree::encode_sealed_secret("", digest);
     }
     match value {

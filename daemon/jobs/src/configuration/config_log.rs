@@ -1,7 +1,7 @@
 //! `config_log`: lists revisions with author, time and reason.
 
 use crate::error::invalid_param;
-use crate::job_subject::is_bookkeeping;
+use crate::job_subject::is_bookkeeping_job;
 use crate::path_permits::{covering_permits, permitted_paths};
 use crate::reader::{ConfigChangeQuery, HistoryReader, HistoryScanCoverage};
 use crate::{Job, JobError, Run};
@@ -124,7 +124,7 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();
-        let record = record.filter(|record| lists_bookkeeping || !is_bookkeeping(record));
+        let record = record.filter(|record| lists_bookkeeping || !is_bookkeeping_job(record));
         let visible =
             |record| if is_holder { restrict_record_to_path(record, &path) } else { Some(record) };
         if let Some(record) = record.and_then(visible) {

@@ -1,7 +1,7 @@
 //! `config_merge`: merges a patch below `app`.
 
 use crate::app_section_writes::{
-    apply_patch, check_app_path, check_expected_revision, params_to_redact, path_write_lock,
+    apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key,
 };
 use crate::error::invalid_param;
@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
-        locks: path_write_lock,
+        locks: path_param_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_params,
         scope: Some(|state, caller, params| {

@@ -5,7 +5,7 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::config_tree::sealed_secret_digest;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, config_validation};
@@ -106,7 +106,7 @@ pub(crate) fn plaintext_secret_paths(
     config_validation::collect_secret_paths(wanted, &value, covered, &mut places);
     places.retain(|place| {
         let stored = config.get(place).map(|node| node.to_sealed_value());
-        stored.is_some_and(|stored| sealed_digest(&stored).is_none())
+        stored.is_some_and(|stored| sealed_secret_digest(&stored).is_none())
     });
     places
 }

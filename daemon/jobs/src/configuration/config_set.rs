@@ -1,7 +1,7 @@
 //! `config_set`: sets a value below `app`.
 
 use crate::app_section_writes::{
-    check_app_path, check_expected_revision, params_to_redact, path_write_lock,
+    check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key, write_value_sealing_secrets,
 };
 use crate::path_permits::covering_permits;
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
-        locks: path_write_lock,
+        locks: path_param_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),

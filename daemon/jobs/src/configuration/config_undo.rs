@@ -50,7 +50,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
     };
-    let before = tree_diff::revert_changes(&after, &record.change, 0)?;
+    let before = tree_diff::config_before_changes(&after, &record.change, 0)?;
     let paths = paths_to_revert(&record.change);
     let permitted = permitted_paths(&run, "config_undo");
     let is_outside =

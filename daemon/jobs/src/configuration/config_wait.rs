@@ -4,7 +4,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
 use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             `config/cluster.yaml`. This job waits for that file, which matters to programs \
             that read it. Returns `{published: [node], pending: [node]}`. If a node has not \
             published the revision after `timeout_s` seconds, the outcome is `timeout`.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: &[
             Param::mandatory(
                 "revision",

@@ -31,7 +31,7 @@ pub(crate) static CONFIRM: Job = Job {
             change is already confirmed or reverted.",
         ..DECLARATION
     },
-    run: |run| Box::pin(async move { end_confirmation_countdown(&run).map(|_| Value::Null) }),
+    run: |run| Box::pin(async move { cancel_auto_revert_timer(&run).map(|_| Value::Null) }),
 };
 
 pub(crate) static REVERT: Job = Job {
@@ -57,7 +57,7 @@ fn job_id(params: &Params) -> &str {
 
 /// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic
 /// revert. If two jobs do this for the same change, the state machine accepts only the first.
-fn end_confirmation_countdown(run: &Run) -> Result<UnconfirmedChange, JobError> {
+fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
     let state = run.state();
     let id = job_id(run.params());
     let is_allowed = |change: &&UnconfirmedChange| {
@@ -71,7 +71,7 @@ fn end_confirmation_countdown(run: &Run) -> Result<UnconfirmedChange, JobError> 
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {
-    for changed in end_confirmation_countdown(&run)?.paths {
+    for changed in cancel_auto_revert_timer(&run)?.paths {
         let at = ConfigPath::from_unchecked(&changed.path);
         if !is_unmodified_since_change(&run, &at, &changed) {
             run.warn(format!("{at} has changed since, and is left as it is"));

@@ -5,10 +5,10 @@
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
 //! `then` has commitments in place of secrets, while `now` has the sealed secrets.
 
-use crate::app_section_writes::commitment_digest;
+use crate::app_section_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::config_tree::sealed_secret_digest;
 
 /// The keys of the `ssl` section that form one certificate and are restored only together.
 pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key"];
@@ -22,10 +22,10 @@ pub(crate) fn value_after_rollback(
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
     let then = then?;
-    let sealed = now.filter(|now| sealed_digest(now).is_some());
-    match (commitment_digest(then), sealed) {
+    let sealed = now.filter(|now| sealed_secret_digest(now).is_some());
+    match (secret_commitment_digest(then), sealed) {
         (Some(digest), Some(sealed)) => {
-            if sealed_digest(sealed) != Some(digest) {
+            if sealed_secret_digest(sealed) != Some(digest) {
                 left_out.push(format!("{at}: the secret stays the one of now"));
             }
             return Some(sealed.clone());
@@ -52,14 +52,14 @@ pub(crate) fn value_after_rollback(
 
 /// Computes the `ssl` section that a rollback writes. An old certificate is restored only if its
 /// private key is still the current key.
-pub(crate) fn ssl_after_rollback(
+pub(crate) fn ssl_section_after_rollback(
     at: &ConfigPath,
     then: Option<&Value>,
     now: Option<&Value>,
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
-    let key_then = then.and_then(|then| commitment_digest(then.get("key")?));
-    let key_now = now.and_then(|now| sealed_digest(now.get("key")?));
+    let key_then = then.and_then(|then| secret_commitment_digest(then.get("key")?));
+    let key_now = now.and_then(|now| sealed_secret_digest(now.get("key")?));
     if key_then.is_none() || key_then == key_now {
         return value_after_rollback(at, then, now, left_out);
     }
@@ -151,12 +151,14 @@ mod tests {
         let then = json!({"certificate": "OLD", "authority": "A", "key": shown("sha256:o"),
             "cert_verify": "optional"});
         let mut left_out = Vec::new();
-        let restored = ssl_after_rollback(&at, Some(&then), Some(&now), &mut left_out).unwrap();
+        let restored =
+            ssl_section_after_rollback(&at, Some(&then), Some(&now), &mut left_out).unwrap();
         assert_eq!(restored["certificate"], "NEW");
         assert_eq!(restored["cert_verify"], "optional");
         assert_eq!((restored.get("authority"), left_out.len()), (None, 1));
         let same_key = json!({"certificate": "OLD", "key": shown("sha256:n")});
-        let restored = ssl_after_rollback(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
+        let restored =
+            ssl_section_after_rollback(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
         assert_eq!(
             restored,
             json!({"certificate": "OLD", "key": encode_sealed_secret("t", "sha256:n")})

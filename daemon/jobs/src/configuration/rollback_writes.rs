@@ -9,7 +9,7 @@ use crate::configuration::rollback_rules;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::config_tree::sealed_secret_digest;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, config_validation};
@@ -65,7 +65,9 @@ pub(crate) fn restore_config_path(
     let now = now.as_ref();
     let restored = match at.section() {
         "users" => return restore_users(run, at, old, now, left_out),
-        "ssl" if at.depth() == 1 => rollback_rules::ssl_after_rollback(at, old, now, left_out),
+        "ssl" if at.depth() == 1 => {
+            rollback_rules::ssl_section_after_rollback(at, old, now, left_out)
+        }
         "app" => {
             let restored = rollback_rules::value_after_rollback(at, old, now, left_out);
             let restored =
@@ -91,7 +93,7 @@ fn strip_newly_secret_fields(
 ) -> Option<Value> {
     let mut places = secret_paths(&run.config(), at, &value);
     places.retain(|place| {
-        value_at(&value, at, place).is_some_and(|part| sealed_digest(&part).is_none())
+        value_at(&value, at, place).is_some_and(|part| sealed_secret_digest(&part).is_none())
     });
     let lines =
         places.iter().map(|place| format!("{place}: is marked as secret now; set it again"));

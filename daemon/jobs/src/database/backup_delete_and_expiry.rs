@@ -35,7 +35,7 @@ pub(crate) static DELETE: Job = Job {
             "backup_list": ["10000 shop/id_7/level_0/node_0/backup_202611210200 shop"]}"#],
         ..backup_params::ACT
     },
-    run: |run| Box::pin(async move { run_store_plan(&run, plan_deletion(&run)).await }),
+    run: |run| Box::pin(async move { run_backup_store_plan(&run, plan_deletion(&run)).await }),
 };
 
 pub(crate) static CHANGE_EXPIRATION: Job = Job {
@@ -63,7 +63,7 @@ pub(crate) static CHANGE_EXPIRATION: Job = Job {
             let files = params.get("backup_files").and_then(Value::as_str).unwrap_or_default();
             vec![backup_params::backups_lock(files.split('/').next().unwrap_or_default())]
         },
-        precheck: backup_params::check_level_and_expiry,
+        precheck: backup_params::check_expiry_params,
         state_check: |state, _, params| resolve_backup_volume(state, params).map(drop),
         targets: |state, _, params| {
             let (volume, _) = resolve_backup_volume(state, params)?;
@@ -71,20 +71,22 @@ pub(crate) static CHANGE_EXPIRATION: Job = Job {
         },
         ..backup_params::ACT
     },
-    run: |run| Box::pin(async move { run_store_plan(&run, plan_expiration(&run)).await }),
+    run: |run| {
+        Box::pin(async move { run_backup_store_plan(&run, plan_backup_expiry_change(&run)).await })
+    },
 };
 
 /// The backup store operations that a job will run, each with the name of its remote volume, and
 /// the node that runs them.
 #[derive(Serialize, Deserialize)]
-struct BackupStorePlan {
+struct BackupStoreOperationPlan {
     node: u32,
     requests: Vec<(String, BackupStoreOperation)>,
 }
 
-async fn run_store_plan(
+async fn run_backup_store_plan(
     run: &Run,
-    decide: impl Future<Output = Result<BackupStorePlan, JobError>>,
+    decide: impl Future<Output = Result<BackupStoreOperationPlan, JobError>>,
 ) -> Result<Value, JobError> {
     let plan = run.memoize_across_reruns("plan", decide).await?;
     for (number, (volume, request)) in plan.requests.into_iter().enumerate() {
@@ -117,7 +119,7 @@ fn check_backups_deletable(
     }
     let mut databases = database_config::databases(&run.state()).into_values();
     let is_in_use =
-        databases.any(|one| one.active_archive().is_some_and(|own| own.name == *archive));
+        databases.any(|one| one.active_wal_archive().is_some_and(|own| own.name == *archive));
     if is_in_use && !kept.iter().any(|backup| backup.confirmed_us.is_some()) {
         let why = "the archive that is in use would have no full backup: make a new one first";
         return Err(JobError::Declined(why.to_owned()));
@@ -125,7 +127,7 @@ fn check_backups_deletable(
     Ok(())
 }
 
-async fn plan_deletion(run: &Run) -> Result<BackupStorePlan, JobError> {
+async fn plan_deletion(run: &Run) -> Result<BackupStoreOperationPlan, JobError> {
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let node = backup_lookup::find_online_database_node(run, &database)?;
     let volumes = backup_lookup::list_backups_per_volume(run, node, None, None).await?;
@@ -153,11 +155,11 @@ async fn plan_deletion(run: &Run) -> Result<BackupStorePlan, JobError> {
             BackupStoreOperation::Remove { archive: archive.clone(), labels },
         ));
     }
-    Ok(BackupStorePlan { node, requests })
+    Ok(BackupStoreOperationPlan { node, requests })
 }
 
-async fn plan_expiration(run: &Run) -> Result<BackupStorePlan, JobError> {
-    let node = crate::backup_stores::node_with_pgbackrest(run);
+async fn plan_backup_expiry_change(run: &Run) -> Result<BackupStoreOperationPlan, JobError> {
+    let node = crate::backup_stores::choose_pgbackrest_node(run);
     let volume = resolve_backup_volume(&run.state(), run.params())?;
     let volume = backup_lookup::list_backups_on_volume(run, node, volume, None).await?;
     let expires_s = backup_params::parse_expiry_s(run.params(), "expire_time", run.clock().now())?;
@@ -175,5 +177,5 @@ async fn plan_expiration(run: &Run) -> Result<BackupStorePlan, JobError> {
             format!("no backup's path begins with {files:.200}: db_backup_list has the paths");
         return Err(JobError::Declined(why));
     }
-    Ok(BackupStorePlan { node, requests })
+    Ok(BackupStoreOperationPlan { node, requests })
 }

@@ -23,13 +23,13 @@ pub(super) fn format_time(seconds: i64) -> String {
 }
 
 /// The minute at which a backup began, such as `202611210200`.
-pub(super) fn compact_start_time(backup: &StoredBackup) -> String {
+pub(super) fn start_time_yyyymmddhhmm(backup: &StoredBackup) -> String {
     format_time(backup.started_s).chars().filter(char::is_ascii_digit).take(12).collect()
 }
 
 pub(super) fn backup_path(backup: &StoredBackup) -> String {
     let StoredBackup { database, bid, level, .. } = backup;
-    format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", compact_start_time(backup))
+    format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", start_time_yyyymmddhhmm(backup))
 }
 
 pub(super) fn backup_id(volume_id: u32, backup: &StoredBackup) -> String {

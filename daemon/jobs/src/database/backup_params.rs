@@ -107,7 +107,7 @@ pub(super) fn parse_expiry_s(
     })
 }
 
-pub(super) fn check_level_and_expiry(params: &Params) -> Result<(), RpcError> {
+pub(super) fn check_expiry_params(params: &Params) -> Result<(), RpcError> {
     parse_expiry_s(params, "expire", Time(0))?;
     parse_expiry_s(params, "expire_time", Time(0)).map(drop)
 }

@@ -36,7 +36,7 @@ pub(crate) static ABORT: Job = Job {
 };
 
 fn find_running_backup_job(run: &Run) -> Option<Arc<tiebeam_core::Job>> {
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     let is_backup = |job: &&Arc<tiebeam_core::Job>| {
         *job.record.name == *db_backup_start::JOB.declaration.name
             && database_name(&job.record.parameters) == database_name(run.params())
@@ -69,8 +69,8 @@ async fn db_backup_abort(run: Run) -> Result<Value, JobError> {
             .ok_or_else(|| JobError::Declined(why()))
     };
     let backup = run.memoize_across_reruns("backup", find).await?;
-    run.world().databases().cancel_backup(backup, run.caller().to_owned()).await?;
-    while run.world().latest_state().running.contains(&backup) {
+    run.environment().databases().cancel_backup(backup, run.caller().to_owned()).await?;
+    while run.environment().latest_state().running.contains(&backup) {
         run.ensure_not_stopped()?;
         run.clock().sleep(POLL_INTERVAL_MS).await;
     }

@@ -149,7 +149,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
             return Err(error.hint("give a number, a list such as 1,15, a range, */6 or *"));
         }
     }
-    backup_params::check_level_and_expiry(params)
+    backup_params::check_expiry_params(params)
 }
 
 fn find_requested_schedule(run: &Run) -> Result<ScheduleConfig, JobError> {

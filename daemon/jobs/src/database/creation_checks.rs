@@ -3,7 +3,7 @@
 
 use super::database_lookup::database_name;
 use super::node_capacity_checks;
-use super::parameter_checks::{self, PostgresParameterCheck};
+use super::parameter_checks::{self, PostgresParameterValidator};
 use crate::data_volumes::{self, VolumeOperationClient};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,12 @@ pub(super) fn check_params(params: &Params) -> Result<(), RpcError> {
 pub(super) fn check_database_name(state: &State, params: &Params) -> Result<(), RpcError> {
     let databases = database_config::databases(state);
     let reserved = ["postgres", "template0", "template1"];
-    data_volumes::check_new_name("db_name", database_name(params), &reserved, databases.keys())?;
+    data_volumes::check_volume_or_database_name(
+        "db_name",
+        database_name(params),
+        &reserved,
+        databases.keys(),
+    )?;
     if databases.len() >= DATABASES_MAX {
         return Err(RpcError::invalid("db_name", "a cluster has 32 databases at most: delete one"));
     }
@@ -129,13 +134,17 @@ pub(super) async fn plan_new_database(
         }
         node_capacity_checks::check_disk_space(requester, *node, &found)?;
         node_capacity_checks::check_memory(requester, *node, &found, &plan.config)?;
-        plan.ports =
-            node_capacity_checks::unused_ports(requester, *node, found.free_ports, given_port)?;
+        plan.ports = node_capacity_checks::exclude_assigned_ports(
+            requester,
+            *node,
+            found.free_ports,
+            given_port,
+        )?;
         versions.insert(*node, found.versions);
     }
     plan.config.version = choose_version(requester, &versions, &mut plan.warnings)?;
     let first = nodes.first().copied().unwrap_or_default();
-    let check = PostgresParameterCheck { requester, node: first, version: plan.config.version };
+    let check = PostgresParameterValidator { requester, node: first, version: plan.config.version };
     plan.config.parameters = check.validate_parameters("params", &mut plan.warnings).await?;
     if plan.config.active.len() == 1 && volume.redundancy > 1 {
         plan.warnings.push("with one active node there is no standby and no failover".to_owned());

@@ -49,7 +49,7 @@ impl DatabaseSeedNode {
 
     /// Switches the database to the data directory that this job built, and waits until the node
     /// has moved it into place. The old directory is kept under another name.
-    pub(super) async fn activate_new_data(
+    pub(super) async fn switch_to_new_data_directory(
         &self,
         database: &DatabaseHandle<'_>,
         timeline: u32,
@@ -92,7 +92,7 @@ pub(super) async fn set_postgres_version(
 
 /// Declines the job unless each online node has this version of PostgreSQL, and each active one has
 /// room for `bytes` beside its old data.
-pub(super) async fn check_version_and_space(
+pub(super) async fn check_version_and_disk_space(
     requester: &VolumeOperationClient<'_>,
     database: &ResolvedDatabase,
     version: u32,

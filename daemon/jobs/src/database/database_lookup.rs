@@ -82,14 +82,14 @@ pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDa
 }
 
 /// The database that the job names.
-pub(super) fn handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
+pub(super) fn database_handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
     let database = find_database(&run.state(), run.params())?;
     Ok(DatabaseHandle::new(run, &database).with_timeout_param())
 }
 
 /// Returns the database's current health. Declines the job if the database has no data yet, or is
 /// on hold after a recovery or restore of the cluster.
-pub(super) async fn ensure_changeable(
+pub(super) async fn ensure_initialized_and_not_held(
     database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealth, JobError> {
     let health = database.health().await?;

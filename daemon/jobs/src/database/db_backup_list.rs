@@ -51,7 +51,7 @@ fn describe_backup(volume: &RemoteVolumeBackups, backup: &StoredBackup, now_s: i
         "path": backup_lookup::backup_path(backup),
         "system": backup.database,
         "timestamp": to_minute(backup.started_s),
-        "ts": backup_lookup::compact_start_time(backup),
+        "ts": backup_lookup::start_time_yyyymmddhhmm(backup),
         "usable": backup.confirmed_us.is_some(),
         "usage": format!("{:.3} GiB", backup.stored_bytes as f64 / f64::from(1 << 30)),
         "volume": volume.name,

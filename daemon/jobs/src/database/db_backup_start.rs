@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"db_name": "shop", "backup_volume_name": "depot", "level": 0, "expire": "2w"}"#,
         ],
-        precheck: backup_params::check_level_and_expiry,
+        precheck: backup_params::check_expiry_params,
         state_check: |state, _, params| {
             database_lookup::find_database(state, params)?;
             resolve_backup_volume(state, params).map(drop)
@@ -57,12 +57,12 @@ pub(super) struct BackupPlan {
 
 async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobError> {
     let run = database.run;
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
     let resolved = &health.database;
     let state = resolved.failover.clone().unwrap_or_default();
     let (volume, _) = resolve_backup_volume(&run.state(), run.params())?;
-    let in_use = resolved.active_archive().filter(|archive| archive.volume == volume).cloned();
+    let in_use = resolved.active_wal_archive().filter(|archive| archive.volume == volume).cloned();
     let is_new_archive = in_use.is_none();
     let archive = in_use.unwrap_or_else(|| {
         let random = run.secrets().derive("WAL archive", &database.id).hash;
@@ -90,7 +90,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
 
 /// Checks that every online standby can see the new WAL archive on the remote volume. A standby
 /// must write to that archive if it becomes the primary.
-async fn check_standbys_see_archive(
+async fn check_standbys_reach_wal_archive(
     run: &Run,
     database: &ResolvedDatabase,
     plan: &BackupPlan,
@@ -124,8 +124,9 @@ async fn start_wal_archiving(
     VolumeOperationClient::for_database(run, resolved)
         .run_command("archive", plan.primary, create)
         .await?;
-    run.memoize_across_reruns("shared", check_standbys_see_archive(run, resolved, plan)).await?;
-    if let Some(old) = resolved.active_archive() {
+    run.memoize_across_reruns("shared", check_standbys_reach_wal_archive(run, resolved, plan))
+        .await?;
+    if let Some(old) = resolved.active_wal_archive() {
         run.warn(format!(
             "the WAL goes to {} now, and no longer to {}",
             archive.volume, old.volume
@@ -136,7 +137,7 @@ async fn start_wal_archiving(
 }
 
 async fn db_backup_start(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let (volume, volume_id) = resolve_backup_volume(&run.state(), run.params())?;
     let plan = run.memoize_across_reruns(PLAN_KEY, plan_backup(&database)).await?;

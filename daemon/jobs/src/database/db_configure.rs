@@ -1,7 +1,7 @@
 //! `db_configure`: changes a database's parameters, memory, port, password or version.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use super::parameter_checks::{self, PostgresParameterCheck};
+use super::parameter_checks::{self, PostgresParameterValidator};
 use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
 use crate::data_volumes::{self, VolumeOperationClient};
@@ -15,7 +15,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, Pa
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::database_health::DatabaseHealth;
 use tiebeam_databases::size_units::format_size;
-use tiebeam_databases::volume_node_requests::{AdminPasswordChange, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{DatabaseOwnerPasswordChange, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -108,7 +108,7 @@ fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, J
 }
 
 async fn merge_postgres_parameters(
-    check: &PostgresParameterCheck<'_>,
+    check: &PostgresParameterValidator<'_>,
     old: &DatabaseConfig,
     warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<String, String>, JobError> {
@@ -144,7 +144,7 @@ async fn check_config_on_nodes(
             let found = node_capacity_checks::inspect_node(requester, node, &[new.port]).await?;
             node_capacity_checks::check_memory(requester, node, &found, new)?;
             if new.port != old.config.port {
-                node_capacity_checks::unused_ports(
+                node_capacity_checks::exclude_assigned_ports(
                     requester,
                     node,
                     found.free_ports,
@@ -169,7 +169,7 @@ async fn plan_change(
     database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseReconfigurationPlan, JobError> {
     let run = database.run;
-    database_lookup::ensure_changeable(database).await?;
+    database_lookup::ensure_initialized_and_not_held(database).await?;
     let health = rolling_restart::wait_for_config_reload(database).await?;
     let old = health.database.config.clone();
     let mut new = requested_config(run, &old)?;
@@ -192,7 +192,7 @@ async fn plan_change(
     let requester = VolumeOperationClient::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
     let node = nodes.min_by_key(|node| !data_volumes::is_online(run, *node)).unwrap_or_default();
-    let check = PostgresParameterCheck { requester: &requester, node, version: old.version };
+    let check = PostgresParameterValidator { requester: &requester, node, version: old.version };
     let mut warnings = Vec::new();
     new.parameters = merge_postgres_parameters(&check, &old, &mut warnings).await?;
     if new.memory != old.memory && new.parameters.contains_key("shared_buffers") {
@@ -207,7 +207,7 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
     let run = database.run;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let password = run.str_param("password").unwrap_or_default();
-    let change = VolumeOperation::SetAdminPassword(AdminPasswordChange {
+    let change = VolumeOperation::SetAdminPassword(DatabaseOwnerPasswordChange {
         version: resolved.config.version,
         port: resolved.config.port,
         password: password.to_owned(),
@@ -219,7 +219,7 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
 }
 
 async fn db_configure(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     if let Some(version) = major_upgrade::version_param(run.params())? {
         return major_upgrade::upgrade(&database, version).await;
     }

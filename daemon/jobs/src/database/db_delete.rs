@@ -46,7 +46,7 @@ struct DatabaseDeletionPlan {
 }
 
 async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
-    let health = database_lookup::handle_from_params(run)?.health().await?;
+    let health = database_lookup::database_handle_from_params(run)?.health().await?;
     let database = &health.database;
     let name = &database.name;
     let can_be_forced = !database.config.running || database.is_held_after_recovery();
@@ -73,7 +73,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
     let handle = DatabaseHandle::new(&run, &database);
     let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
     handle.propose_step(plan.epoch, DatabaseFailoverStep::Deleted).await?;
-    if run.world().latest_state().databases.contains_key(&handle.id) {
+    if run.environment().latest_state().databases.contains_key(&handle.id) {
         return Err(JobError::Conflict(format!("another job has started {}", database.name)));
     }
     let volume = &database.config.volume;

@@ -2,12 +2,12 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::{db_create, db_set};
-use crate::database_handle::{DatabaseHandle, takes_writes};
+use crate::database_handle::{DatabaseHandle, database_accepts_writes};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionRule, SECTION,
+    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum, SECTION,
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
@@ -39,11 +39,11 @@ pub(crate) static JOB: Job = Job {
 /// The parameters of the primary election that `db_failover` requests, and the database's state
 /// when they were chosen.
 #[derive(Serialize, Deserialize)]
-struct ManualElectionPlan {
+struct ManualDatabaseFailoverPlan {
     epoch: u32,
     from: u32,
     was_held: bool,
-    needs: FailoverElectionRule,
+    needs: FailoverElectionQuorum,
     above: u32,
 }
 
@@ -51,7 +51,7 @@ struct ManualElectionPlan {
 fn instances_blocking_election(
     health: &DatabaseHealth,
     state: &DatabaseFailoverState,
-    needs: FailoverElectionRule,
+    needs: FailoverElectionQuorum,
 ) -> Vec<u32> {
     let instances = &health.instances;
     let has_data = |node| health.status(node).is_some_and(|status| status.has_data);
@@ -59,19 +59,21 @@ fn instances_blocking_election(
         |node| instances.get(&node).is_some_and(|instance| instance.can_join_election());
     let all = instances.keys().copied();
     match needs {
-        FailoverElectionRule::Usual if state.has_enough_election_reports(can_report) => Vec::new(),
-        FailoverElectionRule::Usual => {
+        FailoverElectionQuorum::Usual if state.has_enough_election_reports(can_report) => {
+            Vec::new()
+        }
+        FailoverElectionQuorum::Usual => {
             let needed = all.filter(|node| *node == state.last || state.quorum.contains(node));
             needed.filter(|node| !can_report(*node)).collect()
         }
         _ if !all.clone().any(|node| health.is_usable(node) && has_data(node)) => all.collect(),
-        FailoverElectionRule::All => all.filter(|node| !health.is_usable(*node)).collect(),
-        FailoverElectionRule::Any => Vec::new(),
+        FailoverElectionQuorum::All => all.filter(|node| !health.is_usable(*node)).collect(),
+        FailoverElectionQuorum::Any => Vec::new(),
     }
 }
 
-async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
-    let health = database_lookup::handle_from_params(run)?.health().await?;
+async fn plan_election(run: &Run) -> Result<ManualDatabaseFailoverPlan, JobError> {
+    let health = database_lookup::database_handle_from_params(run)?.health().await?;
     let name = &health.database.name;
     let is_started = |state: &&DatabaseFailoverState| health.database.config.running || state.held;
     let Some(state) = health.database.failover.as_ref().filter(is_started) else {
@@ -79,8 +81,8 @@ async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
     };
     let is_forced = run.bool_param("force", false);
     let needs = match (is_forced, state.held) {
-        (true, _) => FailoverElectionRule::Any,
-        (false, true) => FailoverElectionRule::All,
+        (true, _) => FailoverElectionQuorum::Any,
+        (false, true) => FailoverElectionQuorum::All,
         (false, false) => state.needs,
     };
     let missing = instances_blocking_election(&health, state, needs);
@@ -96,7 +98,7 @@ async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
     }
     let statuses = health.instances.values().filter_map(|instance| instance.status.as_ref());
     let above = statuses.map(|status| status.data_epoch).max().unwrap_or(0);
-    Ok(ManualElectionPlan {
+    Ok(ManualDatabaseFailoverPlan {
         epoch: state.epoch,
         from: state.last,
         was_held: state.held,
@@ -119,19 +121,20 @@ async fn start_held_database(database: &DatabaseHandle<'_>) -> Result<(), JobErr
 }
 
 async fn db_failover(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
-    let plan: ManualElectionPlan = run.memoize_across_reruns("plan", plan_election(&run)).await?;
+    let database = database_lookup::database_handle_from_params(&run)?;
+    let plan: ManualDatabaseFailoverPlan =
+        run.memoize_across_reruns("plan", plan_election(&run)).await?;
     if plan.was_held {
         start_held_database(&database).await?;
     }
-    let verb = if plan.needs == FailoverElectionRule::Any { "forced" } else { "asked for" };
+    let verb = if plan.needs == FailoverElectionQuorum::Any { "forced" } else { "asked for" };
     let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());
     let elect =
         DatabaseFailoverStep::Elect { prefer: None, needs: plan.needs, above: plan.above, why };
     // The state machine refuses this step if another election has begun meanwhile. The job then
     // waits for the winner of that election.
     database.propose_step(plan.epoch, elect).await?;
-    let health = database.wait_until("elected a primary", takes_writes).await?;
+    let health = database.wait_until("elected a primary", database_accepts_writes).await?;
     let winner = health.database.failover.as_ref().map_or(plan.from, |state| state.last);
     let state = run.state();
     Ok(json!({"from": state.node_name(plan.from), "to": state.node_name(winner)}))

@@ -29,8 +29,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_info(run: Run) -> Result<Value, JobError> {
-    let health = database_lookup::handle_from_params(&run)?.health().await?;
-    let state = run.world().latest_state();
+    let health = database_lookup::database_handle_from_params(&run)?.health().await?;
+    let state = run.environment().latest_state();
     let config = &health.database.config;
     let names = |nodes: &[u32]| Vec::from_iter(nodes.iter().map(|node| state.node_name(*node)));
     let has_failed = |node: &u32| {

@@ -23,13 +23,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn plan_reset(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     database_lookup::ensure_stopped(&health, "db_reset")?;
     DatabaseSeedNode::choose(database, &health)
 }
 
 async fn db_reset(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let seed = run.memoize_across_reruns("plan", plan_reset(&database)).await?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let version = resolved.config.version;
@@ -38,6 +38,6 @@ async fn db_reset(run: Run) -> Result<Value, JobError> {
     VolumeOperationClient::for_database(&run, &resolved)
         .run_command("initdb", seed.node, create)
         .await?;
-    seed.activate_new_data(&database, 1, version).await?;
+    seed.switch_to_new_data_directory(&database, 1, version).await?;
     Ok(Value::Null)
 }

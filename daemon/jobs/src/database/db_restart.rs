@@ -20,9 +20,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_restart(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let in_force = async {
-        let health = database_lookup::ensure_changeable(&database).await?;
+        let health = database_lookup::ensure_initialized_and_not_held(&database).await?;
         database_lookup::require_running_primary(&database, &health)?;
         Ok(rolling_restart::effective_config(
             &rolling_restart::wait_for_config_reload(&database).await?,

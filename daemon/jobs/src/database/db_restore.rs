@@ -6,7 +6,7 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use crate::backup_stores::remote_volume_operation;
 use crate::data_volumes::VolumeOperationClient;
-use crate::database_handle::{DatabaseHandle, declined_to_failed, takes_writes};
+use crate::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ struct RestorePlan {
 }
 
 async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     if health.database.config.running || !database.run.bool_param("force", false) {
         database_lookup::ensure_stopped(&health, "db_restore")?;
     }
@@ -90,11 +90,11 @@ async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSe
 
 /// If the database `source` is running in this cluster, makes its primary archive its newest
 /// commits, so that the restore can include them.
-async fn archive_newest_commits(run: &Run, source: &str) -> Result<(), JobError> {
+async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
     let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
     let find_primary = async {
         let health = DatabaseHandle::new(run, &source).health().await?;
-        Ok(health.database.active_archive().and(health.primary()).map(|(node, _)| node))
+        Ok(health.database.active_wal_archive().and(health.primary()).map(|(node, _)| node))
     };
     let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
         return Ok(());
@@ -155,7 +155,7 @@ fn check_archive_is_current(
 }
 
 /// Chooses the newest backup whose archived WAL can be replayed up to the restore target.
-fn backup_for_time<'a>(
+fn choose_backup_for_restore_target<'a>(
     backups: &[(&'a RemoteVolumeBackups, &'a StoredBackup)],
     source: &str,
     target: RestoreTarget,
@@ -195,7 +195,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
         None => {
             let backups =
                 usable_backups_of_source(&volumes, source, own.as_ref().map(|own| &*own.id))?;
-            backup_for_time(&backups, source, target)?
+            choose_backup_for_restore_target(&backups, source, target)?
         }
     };
     if let Some(archive) = own_archive.filter(|_| target == RestoreTarget::EndOfArchive) {
@@ -206,7 +206,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
     }
     let database = database_lookup::find_database(&state, run.params())?;
     let requester = VolumeOperationClient::for_database(run, &database);
-    data_replacement::check_version_and_space(
+    data_replacement::check_version_and_disk_space(
         &requester,
         &database,
         backup.version,
@@ -217,13 +217,13 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let target = restore_target(run.params())?;
     let source = run.str_param("from").unwrap_or(&database.name);
     let seed = run.memoize_across_reruns("node", choose_restore_node(&database)).await?;
     if target != RestoreTarget::EndOfBackup {
-        archive_newest_commits(&run, source).await?;
+        archive_latest_wal(&run, source).await?;
     }
     let RestorePlan { volume, backup } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
@@ -238,10 +238,10 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
     let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&run, &output)?;
-    seed.activate_new_data(&database, restored.timeline, backup.version).await?;
+    seed.switch_to_new_data_directory(&database, restored.timeline, backup.version).await?;
     let start = json!({"set": {"running": true, "stop_immediately": null}});
     db_set::run_db_set_job(&database, "start", start).await.map_err(declined_to_failed)?;
-    let health = database.wait_until("started", takes_writes).await?;
+    let health = database.wait_until("started", database_accepts_writes).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     let end_of_backup = || backup.confirmed_us.map(|time_us| Time(time_us).to_rfc3339());
     Ok(json!({"until": restored.last_commit.or_else(end_of_backup)}))

@@ -52,7 +52,7 @@ pub(super) async fn run_db_set_job(
     params["id"] = json!(database.id);
     let name = JOB.declaration.name;
     let child = ChildJobRequest::for_config_write(name, params, &ChildJobOptions::default());
-    database.run.run_required_child(ChildJobRequest { key: key.to_owned(), ..child }).await
+    database.run.run_child_job_or_decline(ChildJobRequest { key: key.to_owned(), ..child }).await
 }
 
 /// Writes the fields in which `new` differs from `old`, unless another job has changed them since.

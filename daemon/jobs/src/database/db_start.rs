@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use crate::database_handle::takes_writes;
+use crate::database_handle::database_accepts_writes;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
@@ -20,11 +20,11 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_start(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
-    database_lookup::ensure_changeable(&database).await?;
+    let database = database_lookup::database_handle_from_params(&run)?;
+    database_lookup::ensure_initialized_and_not_held(&database).await?;
     let change = json!({"set": {"running": true, "stop_immediately": null}});
     db_set::run_db_set_job(&database, "start", change).await?;
-    let health = database.wait_until("started", takes_writes).await?;
+    let health = database.wait_until("started", database_accepts_writes).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     Ok(Value::Null)
 }

@@ -17,5 +17,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_state(run: Run) -> Result<Value, JobError> {
-    Ok(json!(database_lookup::handle_from_params(&run)?.health().await?.run_state()))
+    Ok(json!(database_lookup::database_handle_from_params(&run)?.health().await?.run_state()))
 }

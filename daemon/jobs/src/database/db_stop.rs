@@ -43,8 +43,8 @@ fn has_stopped(health: &DatabaseHealth) -> Result<bool, JobError> {
 }
 
 async fn db_stop(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
-    database_lookup::ensure_changeable(&database).await?;
+    let database = database_lookup::database_handle_from_params(&run)?;
+    database_lookup::ensure_initialized_and_not_held(&database).await?;
     let immediately = run.bool_param("force", false).then_some(true);
     let change = json!({"set": {"running": false, "stop_immediately": immediately}});
     db_set::run_db_set_job(&database, "stop", change).await?;

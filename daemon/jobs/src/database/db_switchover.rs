@@ -52,7 +52,7 @@ pub(super) fn plan_switchover(
 async fn plan_requested_switchover(
     database: &DatabaseHandle<'_>,
 ) -> Result<PostgresRestartRequest, JobError> {
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
     let active = &health.database.config.active;
     if database.run.param("to").is_none() {
@@ -74,9 +74,9 @@ async fn plan_requested_switchover(
 }
 
 async fn db_switchover(run: Run) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let restart = run.memoize_across_reruns("plan", plan_requested_switchover(&database)).await?;
-    restart.switch_to_preferred(&database).await?;
+    restart.switch_over_to_preferred_standby(&database).await?;
     let to = restart.prefer.map(|node| database.node_name(node));
     Ok(json!({"from": database.node_name(restart.node), "to": to}))
 }

@@ -37,7 +37,7 @@ fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUp
 
 /// Checks the upgrade on the node of the most recent primary, and returns that node with the result
 /// of `pg_upgrade --check`. The database may be running.
-async fn check_upgrade(
+async fn run_upgrade_prechecks(
     run: &Run,
     health: &DatabaseHealth,
     version: u32,
@@ -45,7 +45,7 @@ async fn check_upgrade(
     let database = &health.database;
     let state = database.failover.clone().unwrap_or_default();
     let requester = VolumeOperationClient::for_database(run, database);
-    data_replacement::check_version_and_space(&requester, database, version, 0).await?;
+    data_replacement::check_version_and_disk_space(&requester, database, version, 0).await?;
     let parameters = database.config.parameters.clone();
     let check = VolumeOperation::CheckParameters { version, parameters };
     let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;
@@ -55,8 +55,13 @@ async fn check_upgrade(
     }
     let check = VolumeOperation::CheckUpgrade(upgrade_options(run, database, version));
     let checked: PgUpgradeCheckResult = requester.query(state.last, check).await?;
-    data_replacement::check_version_and_space(&requester, database, version, checked.needed_bytes)
-        .await?;
+    data_replacement::check_version_and_disk_space(
+        &requester,
+        database,
+        version,
+        checked.needed_bytes,
+    )
+    .await?;
     Ok((DatabaseSeedNode { epoch: state.epoch, node: state.last }, checked))
 }
 
@@ -64,9 +69,9 @@ async fn plan_upgrade(
     database: &DatabaseHandle<'_>,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     database_lookup::ensure_stopped(&health, "a new `version`")?;
-    check_upgrade(database.run, &health, version).await
+    run_upgrade_prechecks(database.run, &health, version).await
 }
 
 pub(super) async fn upgrade(
@@ -88,8 +93,8 @@ pub(super) async fn upgrade(
         return Ok(done);
     }
     if run.is_action_dry_run() {
-        let health = database_lookup::ensure_changeable(database).await?;
-        let (_, checked) = check_upgrade(run, &health, version).await?;
+        let health = database_lookup::ensure_initialized_and_not_held(database).await?;
+        let (_, checked) = run_upgrade_prechecks(run, &health, version).await?;
         return Ok(json!({
             "from": old,
             "to": version,
@@ -108,7 +113,7 @@ pub(super) async fn upgrade(
     VolumeOperationClient::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;
-    seed.activate_new_data(database, 1, version).await?;
+    seed.switch_to_new_data_directory(database, 1, version).await?;
     run.warn("after db_start, run ANALYZE: an upgrade does not keep all statistics");
     Ok(done)
 }

@@ -7,7 +7,7 @@ use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::size_units::{format_size, parse_size};
 use tiebeam_databases::volume_node_requests::{
-    DatabaseNodeInspection, NOT_INSTALLED, VolumeOperation,
+    DatabaseNodeResources, NOT_INSTALLED, VolumeOperation,
 };
 
 /// The free disk space that a new instance needs. It is twice the threshold below which a database
@@ -20,9 +20,9 @@ pub(super) async fn inspect_node(
     requester: &VolumeOperationClient<'_>,
     node: u32,
     ports: &[u16],
-) -> Result<DatabaseNodeInspection, JobError> {
+) -> Result<DatabaseNodeResources, JobError> {
     let inspect = VolumeOperation::Inspect { ports: ports.to_vec() };
-    let found: DatabaseNodeInspection = requester.query(node, inspect).await?;
+    let found: DatabaseNodeResources = requester.query(node, inspect).await?;
     if found.versions.is_empty() {
         return Err(requester.decline(node, NOT_INSTALLED));
     }
@@ -32,7 +32,7 @@ pub(super) async fn inspect_node(
 pub(super) fn check_disk_space(
     requester: &VolumeOperationClient<'_>,
     node: u32,
-    found: &DatabaseNodeInspection,
+    found: &DatabaseNodeResources,
 ) -> Result<(), JobError> {
     if found.free_bytes >= FREE_BYTES_NEEDED {
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) fn check_disk_space(
 pub(super) fn check_memory(
     requester: &VolumeOperationClient<'_>,
     node: u32,
-    found: &DatabaseNodeInspection,
+    found: &DatabaseNodeResources,
     config: &DatabaseConfig,
 ) -> Result<(), JobError> {
     if found.memory_bytes >= parse_size(&config.memory).unwrap_or_default() {
@@ -75,7 +75,7 @@ pub(super) fn database_using_port<'a>(
 /// Returns the `ports` that are not assigned to a database on this node. The caller has checked
 /// that nothing listens on them, but that check misses stopped databases. Declines the job if no
 /// port is left. `given` is the port that the user requested, if any, for the error message.
-pub(super) fn unused_ports(
+pub(super) fn exclude_assigned_ports(
     requester: &VolumeOperationClient<'_>,
     node: u32,
     mut ports: Vec<u16>,

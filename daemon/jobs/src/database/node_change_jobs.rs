@@ -99,7 +99,7 @@ fn is_node_change_complete(health: &DatabaseHealth, change: &DatabaseNodeChangeP
 }
 
 async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Value, JobError> {
-    let database = database_lookup::handle_from_params(&run)?;
+    let database = database_lookup::database_handle_from_params(&run)?;
     let change = run.memoize_across_reruns("plan", plan_change(&database, operation)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
@@ -108,7 +108,7 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
         requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
     }
     if let Some(switchover) = change.switchover {
-        switchover.switch_to_preferred(&database).await?;
+        switchover.switch_over_to_preferred_standby(&database).await?;
     }
     db_set::write_changed_fields(&database, "nodes", &change.old, &change.new).await?;
     for node in &change.empty_directories {

@@ -74,7 +74,7 @@ impl DatabaseNodeChangePlanner<'_> {
         }
     }
 
-    async fn add_reserves(&mut self) -> Result<(), JobError> {
+    async fn add_reserve_nodes(&mut self) -> Result<(), JobError> {
         let database = &self.health.database;
         let config = &database.config;
         let requester = VolumeOperationClient::for_database(self.database.run, database);
@@ -98,7 +98,7 @@ impl DatabaseNodeChangePlanner<'_> {
             if found.entries.is_none() {
                 self.change.without_volume.push(node);
             }
-            node_capacity_checks::unused_ports(
+            node_capacity_checks::exclude_assigned_ports(
                 &requester,
                 node,
                 found.free_ports,
@@ -109,7 +109,7 @@ impl DatabaseNodeChangePlanner<'_> {
         Ok(())
     }
 
-    fn remove_reserves(&mut self) -> Result<(), JobError> {
+    fn remove_reserve_nodes(&mut self) -> Result<(), JobError> {
         let nodes = self.requested_database_nodes()?;
         for node in nodes.iter().copied() {
             if self.change.old.active.contains(&node) {
@@ -130,7 +130,7 @@ impl DatabaseNodeChangePlanner<'_> {
                 self.health.database.directory_name()
             ));
         }
-        self.change.new.remove_spare_nodes(&nodes);
+        self.change.new.remove_reserve_and_suspended(&nodes);
         Ok(())
     }
 
@@ -199,14 +199,14 @@ pub(super) async fn plan_change(
     database: &DatabaseHandle<'_>,
     operation: DatabaseNodeChangeKind,
 ) -> Result<DatabaseNodeChangePlan, JobError> {
-    let health = database_lookup::ensure_changeable(database).await?;
+    let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let old = health.database.config.clone();
     let change =
         DatabaseNodeChangePlan { new: old.clone(), old, ..DatabaseNodeChangePlan::default() };
     let mut planner = DatabaseNodeChangePlanner { database, health, change };
     match operation {
-        DatabaseNodeChangeKind::AddReserves => planner.add_reserves().await?,
-        DatabaseNodeChangeKind::RemoveReserves => planner.remove_reserves()?,
+        DatabaseNodeChangeKind::AddReserves => planner.add_reserve_nodes().await?,
+        DatabaseNodeChangeKind::RemoveReserves => planner.remove_reserve_nodes()?,
         DatabaseNodeChangeKind::Suspend => planner.suspend()?,
         DatabaseNodeChangeKind::Resume => planner.resume()?,
         DatabaseNodeChangeKind::Enlarge => planner.activate_reserve_nodes()?,

@@ -36,13 +36,13 @@ fn parse_postgres_parameters(
 }
 
 /// Validates PostgreSQL configuration parameters with the PostgreSQL that is installed on one node.
-pub(super) struct PostgresParameterCheck<'a> {
+pub(super) struct PostgresParameterValidator<'a> {
     pub requester: &'a VolumeOperationClient<'a>,
     pub node: u32,
     pub version: u32,
 }
 
-impl PostgresParameterCheck<'_> {
+impl PostgresParameterValidator<'_> {
     /// Validates and returns the PostgreSQL parameters in the job parameter `field`. An unknown
     /// parameter with a leading dash, as in legacy Exasol scripts, is dropped with a warning. Any
     /// other parameter that PostgreSQL refuses declines the job.
@@ -51,7 +51,7 @@ impl PostgresParameterCheck<'_> {
         field: &str,
         warnings: &mut Vec<String>,
     ) -> Result<BTreeMap<String, String>, JobError> {
-        let PostgresParameterCheck { requester, node, version } = *self;
+        let PostgresParameterValidator { requester, node, version } = *self;
         let given = parse_postgres_parameters(requester.run.params(), field)?;
         let values = given.iter().map(|(name, given)| (name.clone(), given.value.clone()));
         let mut parameters = BTreeMap::from_iter(values);

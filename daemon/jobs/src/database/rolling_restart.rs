@@ -59,7 +59,8 @@ impl DatabaseRollingRestart<'_> {
 
     async fn restart_all(&self) -> Result<DatabaseHealth, JobError> {
         let database = self.database;
-        let (primary, standbys) = self.streaming_standbys("standbys", |_, _| true).await?;
+        let (primary, standbys) =
+            self.primary_and_streaming_standbys("standbys", |_, _| true).await?;
         for node in standbys.iter().chain([&primary]) {
             self.restart_instance("restart", *node, primary).await?;
         }
@@ -67,7 +68,7 @@ impl DatabaseRollingRestart<'_> {
         // limit such as `max_connections` only after the primary has lowered it.
         let is_pending =
             |health: &DatabaseHealth, node| !health.parameters_pending_restart(node).is_empty();
-        let (_, pending) = self.streaming_standbys("pending", is_pending).await?;
+        let (_, pending) = self.primary_and_streaming_standbys("pending", is_pending).await?;
         for node in pending {
             self.restart_instance("second restart", node, primary).await?;
         }
@@ -83,7 +84,7 @@ impl DatabaseRollingRestart<'_> {
 
     /// Returns the primary, and the streaming standbys for which `wanted` is true. The result is
     /// memoized under `key`.
-    async fn streaming_standbys(
+    async fn primary_and_streaming_standbys(
         &self,
         key: &str,
         wanted: impl Fn(&DatabaseHealth, u32) -> bool,
@@ -130,7 +131,10 @@ impl DatabaseRollingRestart<'_> {
         let Some(error) = result.start_error else {
             // Stop if a standby did not come back. It is then unknown whether an instance can start
             // with the new parameters.
-            if !result.is_back && node != first_primary && !self.comes_back(&key, node).await? {
+            if !result.is_back
+                && node != first_primary
+                && !self.wait_for_standby_to_catch_up(&key, node).await?
+            {
                 return Err(JobError::Failed(format!("{name} has gone away during its restart")));
             }
             return Ok(());
@@ -146,7 +150,7 @@ impl DatabaseRollingRestart<'_> {
 
     /// Waits briefly for a standby that seemed offline after its restart. The master has no status
     /// of an instance while only the node's daemon restarts, or just after its own election.
-    async fn comes_back(&self, key: &str, node: u32) -> Result<bool, JobError> {
+    async fn wait_for_standby_to_catch_up(&self, key: &str, node: u32) -> Result<bool, JobError> {
         let database = self.database;
         let clock = database.run.clock();
         let wait = async {

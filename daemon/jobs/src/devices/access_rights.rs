@@ -88,7 +88,7 @@ pub(crate) fn visible_registry(state: &State, caller: CallingUserAndTime<'_>) ->
 /// Returns the permits (delegated device rights) that authorize a read-only device job. Any valid
 /// permit of the caller is enough, because such a job shows only the devices that the caller may
 /// see.
-pub(crate) fn permits_for_read_job(
+pub(crate) fn permit_scope_for_read_job(
     state: &State,
     caller: CallingUserAndTime<'_>,
     _: &Params,

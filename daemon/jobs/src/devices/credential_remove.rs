@@ -36,7 +36,7 @@ fn remove_credential(
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {
-    registry_edit::edit_copy_in_job(&run, remove_credential)?;
+    registry_edit::edit_copy_and_track_reads(&run, remove_credential)?;
     run.remove_config(&path(&["credentials", shared_params::str_param(run.params(), "name")]))?;
     Ok(Value::Null)
 }

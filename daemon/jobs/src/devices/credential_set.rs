@@ -64,7 +64,7 @@ fn set_credential(
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
-    registry_edit::edit_copy_in_job(&run, set_credential)?;
+    registry_edit::edit_copy_and_track_reads(&run, set_credential)?;
     let at = path(&["credentials", shared_params::str_param(run.params(), "name")]);
     run.set_config(
         &at,
@@ -72,6 +72,6 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
     )?;
     // Rewrite the secret even if it is unchanged. Nodes pause their logins after a BMC has rejected
     // a credential, and the new config revision makes them try again at once.
-    run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;
+    run.set_secret_even_if_unchanged(&at.child("secret"), &json!(run.str_param("secret")))?;
     Ok(Value::Null)
 }

@@ -10,8 +10,10 @@ use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::device_config::{BmcConnectionSettings, BmcProtocol, Device, ProbeTarget};
+use tiebeam_devices::check_kind::DeviceCheckKind;
+use tiebeam_devices::device_config::{
+    BmcConnectionSettings, BmcProtocol, Device, DeviceConnectionTarget,
+};
 use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
 use tiebeam_devices::probe_protocol::{
     BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeKind,
@@ -133,7 +135,7 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     // must not send the passwords again.
     let mut output = run.memoize_across_reruns("found", scan_addresses(run.clone())).await?;
     run.acquire_lock(JobPathLock::write("devices")).await?;
-    register_discovered::register_systems(&run, &mut output)?;
+    register_discovered::register_discovered_systems(&run, &mut output)?;
     Ok(json!(output))
 }
 
@@ -143,7 +145,7 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
     let addresses = parse_addresses(run.params())?;
     let credentials = run.list_param("credentials");
     let count = addresses.len();
-    let logins = registry.select_credentials(&credentials);
+    let logins = registry.credentials_by_names(&credentials);
     let question = DeviceProbeKind::Discover(credentials);
     let base = DevicePollRequest {
         question,
@@ -160,7 +162,8 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
     while let Some(found) = probes.next().await {
         findings.extend(found?);
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
-        run.world().report_progress(percent, &format!("{} of {count} addresses", findings.len()));
+        run.environment()
+            .report_progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
     let mut tally = DeviceResultSummary::default();
     let mut rows = Vec::new();
@@ -195,7 +198,7 @@ async fn devices_with_resolved_ips(
         let address = target.bmc.as_ref()?.address.clone();
         Some(Device {
             entry: entry.clone(),
-            target: ProbeTarget { name, address, ..ProbeTarget::default() },
+            target: DeviceConnectionTarget { name, address, ..DeviceConnectionTarget::default() },
         })
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
@@ -219,10 +222,10 @@ async fn devices_with_resolved_ips(
 async fn probe_address(
     run: &Run,
     base: &DevicePollRequest,
-    target: ProbeTarget,
+    target: DeviceConnectionTarget,
 ) -> Result<BTreeMap<String, DeviceCheckReport>, JobError> {
     let survey =
-        DevicePollRequest { targets: vec![(target, vec![DeviceCheck::Bmc])], ..base.clone() };
+        DevicePollRequest { targets: vec![(target, vec![DeviceCheckKind::Bmc])], ..base.clone() };
     probe_requests::send_probe_request(run, &run.list_param("via"), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
@@ -230,14 +233,19 @@ async fn probe_address(
 
 /// Builds the probe target for a scanned address. If a device is registered at that address, the
 /// target carries the device's pinned BMC key.
-fn build_probe_target(address: ValidatedNetworkAddress, devices: &[Device]) -> ProbeTarget {
-    let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
+fn build_probe_target(
+    address: ValidatedNetworkAddress,
+    devices: &[Device],
+) -> DeviceConnectionTarget {
+    let mut target =
+        DeviceConnectionTarget { name: address.to_string(), ..DeviceConnectionTarget::default() };
     let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));
-    let is_there =
-        |known: &&ProbeTarget| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
+    let is_there = |known: &&DeviceConnectionTarget| {
+        known.bmc.as_ref().is_some_and(|bmc| bmc.address == address)
+    };
     let mut known = devices.iter().map(|device| &device.target).filter(is_there);
     target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
-    ProbeTarget {
+    DeviceConnectionTarget {
         bmc: Some(BmcConnectionSettings { address, ..BmcConnectionSettings::default() }),
         ..target
     }
@@ -252,7 +260,7 @@ fn build_discovered_system(
     let here = ValidatedNetworkAddress::parse(address)
         .ok()
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
-    let is_same_device = |known: &&ProbeTarget| {
+    let is_same_device = |known: &&DeviceConnectionTarget| {
         let Some(bmc) = &known.bmc else { return false };
         // Many BMCs of one vendor share a key, so the key alone does not identify a device.
         let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;

@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
         state_check: shared_params::check_device_selectors,
-        scope: Some(access_rights::permits_for_read_job),
+        scope: Some(access_rights::permit_scope_for_read_job),
         since_level: feature_level::DEVICES,
         ..JobDeclaration::READ
     },

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver, SINFO};
@@ -64,7 +64,7 @@ pub(crate) static JOB: Job = Job {
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
         state_check: check_params,
-        scope: Some(access_rights::permits_for_read_job),
+        scope: Some(access_rights::permit_scope_for_read_job),
         since_level: feature_level::DEVICES,
         ..JobDeclaration::READ
     },
@@ -108,7 +108,7 @@ fn drained_devices(
     for (name, finding) in reports {
         let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
         names.extend(
-            finding.value_of_check(&DeviceCheck::Reason).is_string().then_some(name.as_str()),
+            finding.value_of_check(&DeviceCheckKind::Reason).is_string().then_some(name.as_str()),
         );
     }
     Ok(names)
@@ -137,14 +137,15 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let devices: Vec<Device> =
         names.iter().map(|n| registry.resolve_device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks_to_run(&devices);
-    let is_slow =
-        |c: &DeviceCheck| c.uses_ssh() || matches!(c, DeviceCheck::State | DeviceCheck::Program(_));
+    let is_slow = |c: &DeviceCheckKind| {
+        c.uses_ssh() || matches!(c, DeviceCheckKind::State | DeviceCheckKind::Program(_))
+    };
     let base =
         limits(if columns.iter().any(is_slow) { PROBE_TIMEOUT_S_MAX } else { QUICK_TIMEOUT_S });
     let findings =
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
             .await;
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     let adviser =
         query.requests_default_columns().then(|| DeviceStatusAdviser::new(&state, &run, &registry));
     Ok(query.build_table(&devices, findings, |device, row| {

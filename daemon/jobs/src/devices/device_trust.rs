@@ -12,7 +12,7 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -62,7 +62,7 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
         timeout_s: POLL_TIMEOUT_S,
         ..DevicePollRequest::default()
     };
-    let checks = |_: &Device| vec![DeviceCheck::Bmc];
+    let checks = |_: &Device| vec![DeviceCheckKind::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
     run.last_change_revision(&path(&["profiles"]));
     let mut tally = DeviceResultSummary::default();

@@ -5,7 +5,7 @@ use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::{
@@ -46,11 +46,11 @@ pub(crate) async fn send_probe_request(
     via: &[String],
     survey: DevicePollRequest,
 ) -> DevicePollResult {
-    Ok(send_probe_returning_node(run, via, survey).await?.1)
+    Ok(send_probe_and_return_node_id(run, via, survey).await?.1)
 }
 
 /// Like `send_probe_request`, but also returns the id of the node that ran the probe.
-pub(crate) async fn send_probe_returning_node(
+pub(crate) async fn send_probe_and_return_node_id(
     run: &Run,
     via: &[String],
     survey: DevicePollRequest,
@@ -83,12 +83,12 @@ pub(crate) fn build_probe_request(
     registry: &DeviceRegistry,
     devices: &[&Device],
     base: &DevicePollRequest,
-    checks: impl Fn(&Device) -> Vec<DeviceCheck>,
+    checks: impl Fn(&Device) -> Vec<DeviceCheckKind>,
 ) -> DevicePollRequest {
     let mut survey = base.clone();
     survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
     for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
-        if let DeviceCheck::Program(name) = check
+        if let DeviceCheckKind::Program(name) = check
             && !survey.programs.contains_key(name)
         {
             survey
@@ -98,7 +98,7 @@ pub(crate) fn build_probe_request(
     }
     let of_programs = survey.programs.values().flat_map(|program| &program.credential);
     let of_devices = devices.iter().flat_map(|device| device.target.credential_names());
-    survey.logins = registry.select_credentials(of_devices.chain(of_programs));
+    survey.logins = registry.credentials_by_names(of_devices.chain(of_programs));
     survey
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn probe_devices(
     registry: &DeviceRegistry,
     devices: &[Device],
     base: &DevicePollRequest,
-    checks: &(impl Fn(&Device) -> Vec<DeviceCheck> + Sync),
+    checks: &(impl Fn(&Device) -> Vec<DeviceCheckKind> + Sync),
 ) -> BTreeMap<String, DeviceCheckReport> {
     let groups = group_by_proxy_nodes(devices.iter());
     let mut requests = Vec::new();
@@ -143,8 +143,8 @@ pub(crate) async fn collect_status_reports(
     base: &DevicePollRequest,
     reports: BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
 ) -> BTreeMap<String, DeviceCheckReport> {
-    let slurm_checks: Vec<DeviceCheck> =
-        query.checks_to_run(chosen).into_iter().filter(DeviceCheck::uses_slurm).collect();
+    let slurm_checks: Vec<DeviceCheckKind> =
+        query.checks_to_run(chosen).into_iter().filter(DeviceCheckKind::uses_slurm).collect();
     let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks_to_run(std::slice::from_ref(device));
     let probes = probe_devices(run, registry, chosen, base, &checks);
@@ -181,7 +181,7 @@ pub(crate) async fn query_slurm(
     }
     let answers = join_all(requests).await;
     let unknown = DeviceCheckReport::with_all_checks_failed(
-        &[DeviceCheck::Slurm],
+        &[DeviceCheckKind::Slurm],
         &DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"),
     );
     let mut reports = BTreeMap::new();

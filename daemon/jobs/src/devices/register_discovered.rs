@@ -39,7 +39,7 @@ pub(super) struct DiscoveredSystem {
 }
 
 /// Registers each discovered system that is not a device yet.
-pub(super) fn register_systems(
+pub(super) fn register_discovered_systems(
     run: &Run,
     output: &mut DeviceDiscoveryOutput,
 ) -> Result<(), JobError> {

@@ -137,7 +137,7 @@ pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<
 
 /// Applies the edit to a copy of the registry, and adds all device sections to the job's read set.
 /// The job function therefore runs again if the registry changes before the job commits.
-pub(crate) fn edit_copy_in_job(
+pub(crate) fn edit_copy_and_track_reads(
     run: &Run,
     edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
@@ -154,7 +154,7 @@ pub(crate) async fn apply_and_write_edit(
     edit: DeviceRegistryEditFn,
 ) -> Result<Value, JobError> {
     let (mut registry, DeviceRegistryEditSummary { names, warnings, .. }) =
-        edit_copy_in_job(&run, edit)?;
+        edit_copy_and_track_reads(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     let before = run.state();
     let mut tally = DeviceResultSummary::default();

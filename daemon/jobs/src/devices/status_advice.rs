@@ -14,7 +14,7 @@ use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_devices::advice_rule::DeviceAdviceRule;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -47,7 +47,7 @@ pub(super) fn recommended_action_params(
 }
 
 /// The device health checks that the advice rules' conditions refer to.
-pub(super) fn checks_used_by_rules(rules: &[DeviceAdviceRule]) -> Vec<DeviceCheck> {
+pub(super) fn checks_used_by_rules(rules: &[DeviceAdviceRule]) -> Vec<DeviceCheckKind> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Default implementations of the [`World`] traits, for tests and the simulation.
+//! Default implementations of the [`JobEnvironment`] traits, for tests and the simulation.
 //!
 //! A test implements a trait such as `StubClock` and overrides only the methods that its jobs need.
 //! Every other method returns an error or an empty value, or panics if its return type allows
@@ -10,15 +10,15 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 type StubFuture<T> = BoxFuture<'static, T>;
 
 /// A stub that uses the default of every method.
-pub struct DefaultWorldStub;
+pub struct DefaultJobEnvironmentStub;
 
-impl StubClock for DefaultWorldStub {}
-impl StubSecrets for DefaultWorldStub {}
-impl StubHistory for DefaultWorldStub {}
-impl StubCluster for DefaultWorldStub {}
-impl StubDevices for DefaultWorldStub {}
-impl StubDatabases for DefaultWorldStub {}
-impl StubFiles for DefaultWorldStub {}
+impl StubClock for DefaultJobEnvironmentStub {}
+impl StubSecrets for DefaultJobEnvironmentStub {}
+impl StubHistory for DefaultJobEnvironmentStub {}
+impl StubCluster for DefaultJobEnvironmentStub {}
+impl StubDevices for DefaultJobEnvironmentStub {}
+impl StubDatabases for DefaultJobEnvironmentStub {}
+impl StubFiles for DefaultJobEnvironmentStub {}
 
 fn not_provided_error(method: &str) -> JobError {
     JobError::Failed(format!("this test does not provide `{method}`"))
@@ -51,25 +51,25 @@ macro_rules! stub {
 }
 
 stub! {
-    StubWorld for World;
-    fn clock(&self) -> &dyn JobClock { &DefaultWorldStub }
-    fn secrets(&self) -> &dyn SecretsAccess { &DefaultWorldStub }
-    fn history(&self) -> &dyn HistoryAccess { &DefaultWorldStub }
-    fn cluster(&self) -> &dyn ClusterAccess { &DefaultWorldStub }
-    fn devices(&self) -> &dyn ProbeAndImageStoreAccess { &DefaultWorldStub }
-    fn databases(&self) -> &dyn DatabaseAccess { &DefaultWorldStub }
-    fn files(&self) -> &dyn BucketFileAccess { &DefaultWorldStub }
+    StubJobEnvironment for JobEnvironment;
+    fn clock(&self) -> &dyn JobClock { &DefaultJobEnvironmentStub }
+    fn secrets(&self) -> &dyn SecretsAccess { &DefaultJobEnvironmentStub }
+    fn history(&self) -> &dyn HistoryAccess { &DefaultJobEnvironmentStub }
+    fn cluster(&self) -> &dyn ClusterAccess { &DefaultJobEnvironmentStub }
+    fn devices(&self) -> &dyn ProbeAndImageStoreAccess { &DefaultJobEnvironmentStub }
+    fn databases(&self) -> &dyn DatabaseAccess { &DefaultJobEnvironmentStub }
+    fn files(&self) -> &dyn BucketFileAccess { &DefaultJobEnvironmentStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
-    fn command_program_result(&self, key: &str) -> StubFuture<Result<ProgramResult, JobError>> {
-        Box::pin(async { Ok(ProgramResult::default()) })
+    fn command_program_result(&self, key: &str) -> StubFuture<Result<PluginResultFile, JobError>> {
+        Box::pin(async { Ok(PluginResultFile::default()) })
     }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
     fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
     }
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> { None }
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> { None }
     fn recorded_value(&self, key: &str) -> Option<Value> { None }
     fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("record_value")) })
@@ -106,7 +106,7 @@ stub! {
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         Err(not_provided_error("seal"))
     }
-    fn ciphertext_matches_value(&self, sealed: &str, value: &Value) -> bool { false }
+    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool { false }
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
         panic_not_provided("derive")
     }
@@ -170,7 +170,7 @@ stub! {
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
         Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
     }
-    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> { None }
+    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> { None }
     fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })

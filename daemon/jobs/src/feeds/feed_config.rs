@@ -32,10 +32,10 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
 #[serde(default)]
 pub struct NotificationFeedConfig {
     #[serde(rename = "as")]
-    pub form: FeedFormat,
+    pub form: NotificationFormat,
     /// The non-secret part of the destination `to`, such as the host of a URL.
     pub receiver: String,
-    pub what: FeedFilter,
+    pub what: NotificationFeedFilter,
     /// The receiver's CA certificate, PEM.
     pub authority: Option<String>,
     /// The sender of a mail.
@@ -44,7 +44,7 @@ pub struct NotificationFeedConfig {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FeedFormat {
+pub enum NotificationFormat {
     #[default]
     Webhook,
     Slack,
@@ -56,8 +56,8 @@ pub enum FeedFormat {
 /// Selects the records that a feed sends. An empty list means the default for that field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct FeedFilter {
-    kinds: Vec<FeedRecordKind>,
+pub struct NotificationFeedFilter {
+    kinds: Vec<NotificationRecordKind>,
     outcomes: Vec<Outcome>,
     pub(crate) names: Vec<String>,
     users: Vec<String>,
@@ -67,25 +67,28 @@ pub struct FeedFilter {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum FeedRecordKind {
+enum NotificationRecordKind {
     Read,
     Modify,
     Act,
     Event,
 }
 
-impl FeedFormat {
+impl NotificationFormat {
     /// Whether people read the messages, rather than programs.
-    pub fn is_for_people(self) -> bool {
-        matches!(self, FeedFormat::Slack | FeedFormat::Teams | FeedFormat::Mail)
+    pub fn is_human_readable(self) -> bool {
+        matches!(
+            self,
+            NotificationFormat::Slack | NotificationFormat::Teams | NotificationFormat::Mail
+        )
     }
 }
 
-impl FeedFilter {
-    /// Whether a job that [`FeedFilter::matches`] is left out, because the message about another
-    /// job covers it. `ancestor_names` lists the names of the job's parent, of that job's parent,
-    /// and so on.
-    pub fn is_covered_by_parent(
+impl NotificationFeedFilter {
+    /// Whether a job that [`NotificationFeedFilter::matches`] is left out, because the message
+    /// about another job covers it. `ancestor_names` lists the names of the job's parent, of that
+    /// job's parent, and so on.
+    pub fn is_reported_by_ancestor_job(
         &self,
         record: &JobRecord,
         ancestor_names: impl FnOnce() -> Vec<String>,
@@ -94,7 +97,7 @@ impl FeedFilter {
             return false;
         }
         if self.names.is_empty() {
-            return record.part_of().is_some() || crate::job_subject::is_bookkeeping(record);
+            return record.part_of().is_some() || crate::job_subject::is_bookkeeping_job(record);
         }
         ancestor_names().iter().any(|name| self.names.contains(name))
     }
@@ -105,10 +108,10 @@ impl FeedFilter {
             T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))
         }
         if record["event"].is_string() {
-            return self.kinds.contains(&FeedRecordKind::Event);
+            return self.kinds.contains(&NotificationRecordKind::Event);
         }
         let kinds = if self.kinds.is_empty() {
-            &[FeedRecordKind::Modify, FeedRecordKind::Act]
+            &[NotificationRecordKind::Modify, NotificationRecordKind::Act]
         } else {
             &self.kinds[..]
         };

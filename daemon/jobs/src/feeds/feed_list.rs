@@ -30,7 +30,7 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "what": state.config.redacted_value(&path(&[SECTION, &name, "what"])),
             "cursor": state.feed_cursor(&name),
             "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
-            "error": run.cluster().last_retry_error("feed", &name),
+            "error": run.cluster().last_background_task_error("feed", &name),
         })
     });
     Ok(rows.collect())

@@ -1,6 +1,6 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
-use super::feed_config::{self, FeedFilter, FeedFormat, configured_feeds};
+use super::feed_config::{self, NotificationFeedFilter, NotificationFormat, configured_feeds};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -94,12 +94,12 @@ fn are_mail_addresses(text: &str) -> bool {
 }
 
 /// Validates the destination `to` for the feed's format, and returns its non-secret part.
-fn parse_feed_destination(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
+fn parse_feed_destination(form: NotificationFormat, to: &str) -> Result<&str, &'static str> {
     match form {
-        FeedFormat::Lines => {
+        NotificationFormat::Lines => {
             ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog")
         }
-        FeedFormat::Mail => are_mail_addresses(to)
+        NotificationFormat::Mail => are_mail_addresses(to)
             .then_some(to)
             .ok_or("give up to 32 mail addresses, with commas between them"),
         _ => {
@@ -133,22 +133,27 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
     let form = params
         .get("as")
-        .map(FeedFormat::deserialize)
+        .map(NotificationFormat::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("as", why))?;
     let form = form.or(old).unwrap_or_default();
     let what = params
         .get("what")
-        .map(FeedFilter::deserialize)
+        .map(NotificationFeedFilter::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
-    let has_recipients = form == FeedFormat::Mail && text("to").is_some_and(|to| to.contains(','));
+    let has_recipients =
+        form == NotificationFormat::Mail && text("to").is_some_and(|to| to.contains(','));
     if state.feature_level < feature_level::ACCOUNTS && (has_recipients || text("from").is_some()) {
         return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
     }
     let rules = [
         (text("from").is_none_or(is_mail_address), "from", "give one mail address"),
-        (text("from").is_none() || form == FeedFormat::Mail, "from", "only a mail has a sender"),
+        (
+            text("from").is_none() || form == NotificationFormat::Mail,
+            "from",
+            "only a mail has a sender",
+        ),
         (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
         (
@@ -157,7 +162,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
             "give whsec_ and 24 bytes or more in base64",
         ),
         (
-            text("secret").is_none() || form == FeedFormat::Webhook,
+            text("secret").is_none() || form == NotificationFormat::Webhook,
             "secret",
             "only a webhook is signed",
         ),
@@ -168,7 +173,9 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         ),
         (
             what.iter().flat_map(|what| &what.names).all(|job| {
-                crate::find_job_or_internal(job).or(crate::find_available_job(state, job)).is_some()
+                crate::find_public_or_internal_job(job)
+                    .or(crate::find_available_job(state, job))
+                    .is_some()
             }),
             "what",
             "`names` has no such job",
@@ -181,11 +188,15 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
-    let after = if old.is_none() { Some(state.chain.index) } else { skip_position(state, params)? };
+    let after = if old.is_none() {
+        Some(state.chain.index)
+    } else {
+        feed_position_after_skip(state, params)?
+    };
     let given = json!({
         "as": form,
         "receiver": shown,
-        "what": filter_to_store(state, params, form)?,
+        "what": updated_feed_filter(state, params, form)?,
         "authority": text("authority"),
         "from": text("from"),
         "after": after,
@@ -197,7 +208,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
 
 /// Returns the history index in the parameter `skip` if it is ahead of the feed's cursor. The index
 /// is stored in the feed's field `after`, and the feed then sends only later records.
-fn skip_position(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
+fn feed_position_after_skip(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
     let Some(last) = params.get("skip").and_then(Value::as_u64) else { return Ok(None) };
     if last > state.chain.index {
         return Err(RpcError::invalid("skip", "there is no such record yet")
@@ -209,14 +220,18 @@ fn skip_position(state: &State, params: &Params) -> Result<Option<u64>, RpcError
 /// Returns the record filter to store in the feed's field `what`, or null to keep the stored
 /// filter. If the new filter omits `parts` (whether child jobs get their own messages), the stored
 /// value of `parts` is kept.
-fn filter_to_store(state: &State, params: &Params, form: FeedFormat) -> Result<Value, RpcError> {
+fn updated_feed_filter(
+    state: &State,
+    params: &Params,
+    form: NotificationFormat,
+) -> Result<Value, RpcError> {
     let mut what = params.get("what").cloned().unwrap_or_default();
     if state.feature_level < feature_level::FEED_PARTS {
         let is_given = what.get("parts").is_some();
         return if is_given { Err(RpcError::not_in_this_version("what")) } else { Ok(what) };
     }
     let parts = match configured_feeds(state).get(feed_config::feed_name_param(params)) {
-        None => form.is_for_people().then_some(false),
+        None => form.is_human_readable().then_some(false),
         Some(_) if what.is_null() => None,
         Some(stored) => stored.what.parts,
     };

@@ -3,7 +3,7 @@
 use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, no_locks};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, no_locks};
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_proto::Kind;
 
@@ -11,7 +11,7 @@ pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "feed_test",
         kind: Kind::Act,
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         summary: "Send a test message through a feed",
         description: "If delivery fails, the job fails with the receiver's response. The feed's \
             cursor does not move.",

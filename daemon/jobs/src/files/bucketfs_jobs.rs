@@ -37,6 +37,6 @@ fn describe_bucketfs(run: &Run) -> Value {
         let bucket = json!({"name": name, "public": state.is_public_bucket(&name)});
         buckets.insert(name.to_string(), bucket);
     }
-    let port = run.world().files().bucketfs_port().unwrap_or(0);
+    let port = run.environment().files().bucketfs_port().unwrap_or(0);
     json!({"name": BUCKETFS, "http_port": 0, "https_port": port, "buckets": buckets})
 }

@@ -57,7 +57,7 @@ fn file_list(run: &Run) -> Value {
     let only_missing = run.bool_param("missing", false);
     let state = run.state();
     bucket_files::files_with_prefix(&state.files, &prefix, run.str_param("after"))
-        .filter(|(path, _)| !only_missing || run.world().files().is_file_unavailable(path))
+        .filter(|(path, _)| !only_missing || run.environment().files().is_file_unavailable(path))
         .take(PAGE_FILES)
         .map(|(path, file)| describe_file(path, file))
         .collect()

@@ -43,9 +43,9 @@ pub static FILE_UPLOAD: Job = Job {
 async fn file_put(run: Run) -> Result<Value, JobError> {
     let path = path_param(run.params()).to_owned();
     let state = run.state();
-    state.check_file_put(&path, 0).map_err(|why| JobError::Declined(why.to_string()))?;
+    state.check_bucket_upload(&path, 0).map_err(|why| JobError::Declined(why.to_string()))?;
     let content = match run.str_param("content") {
-        Some(text) => run.world().files().store_on_majority(text.as_bytes().to_vec()).await?,
+        Some(text) => run.environment().files().store_on_majority(text.as_bytes().to_vec()).await?,
         None => FileDigestAndSize::deserialize(json!(run.params()))
             .map_err(|error| JobError::failed(error.to_string()))?,
     };

@@ -7,7 +7,7 @@
 
 use super::inventory::{self, BmcSystemAndFirmware};
 use super::out_of_service::{self, STALL_POLLS};
-use super::poll_timer::PollTimer;
+use super::poll_timer::FirmwarePollTimer;
 use super::preconditions;
 use super::update_options::{self, ACT_PARAMS, DEVICE};
 use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
@@ -68,7 +68,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
         return Ok(json!({"result": "not held"}));
     };
     let mut versions =
-        machine.memoize("rested", wait_until_idle_and_restored(&machine, hold, true)).await?;
+        machine.memoize("rested", wait_for_bmc_idle_and_host_back(&machine, hold, true)).await?;
     if versions.is_none() {
         machine
             .send_at_most_once(
@@ -77,8 +77,9 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
                 machine.choose_sender_node(),
             )
             .await?;
-        versions =
-            machine.memoize("started", wait_until_idle_and_restored(&machine, hold, false)).await?;
+        versions = machine
+            .memoize("started", wait_for_bmc_idle_and_host_back(&machine, hold, false))
+            .await?;
     }
     let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
@@ -96,37 +97,39 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn versions_by_target(status: &BmcSystemAndFirmware) -> Value {
+fn firmware_versions_by_target(status: &BmcSystemAndFirmware) -> Value {
     Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
 /// running firmware versions. Returns `None` if `may_start` is set and a machine that was on before
 /// stays powered off.
-async fn wait_until_idle_and_restored(
+async fn wait_for_bmc_idle_and_host_back(
     machine: &DeviceActionContext<'_>,
     hold: &DeviceHold,
     may_start: bool,
 ) -> Result<Option<Value>, JobError> {
     let describe = |why: &str| format!("{}: {why}", machine.name());
-    let wait = PollTimer::new(machine);
-    while let Some(why) = machine.run.world().latest_state().device_busy_reason(machine.name()) {
+    let wait = FirmwarePollTimer::new(machine);
+    while let Some(why) =
+        machine.run.environment().latest_state().device_busy_reason(machine.name())
+    {
         if machine.call.is_forced {
             return Err(JobError::Declined(why));
         }
         if wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.report_and_sleep(0, &describe(&why)).await?;
+        wait.report_progress_and_sleep(0, &describe(&why)).await?;
     }
-    let wait = PollTimer::new(machine);
+    let wait = FirmwarePollTimer::new(machine);
     let was = hold.was.as_deref();
     loop {
         let why = match inventory::poll_firmware_status(machine, FirmwarePollDepth::Watch(None))
             .await?
         {
             status if machine.call.is_forced => {
-                return Ok(Some(status.as_ref().map_or(json!({}), versions_by_target)));
+                return Ok(Some(status.as_ref().map_or(json!({}), firmware_versions_by_target)));
             }
             Err(failure) if inventory::is_permanent_failure(&failure) => {
                 return Err(JobError::Failed(failure.why));
@@ -160,14 +163,14 @@ async fn wait_until_idle_and_restored(
                     None if preconditions::may_still_be_flashing(machine, machine.name()) => {
                         "its update may still go on".to_owned()
                     }
-                    None => return Ok(Some(versions_by_target(&status))),
+                    None => return Ok(Some(firmware_versions_by_target(&status))),
                 }
             }
         };
         if wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.report_and_sleep(0, &describe(&why)).await?;
+        wait.report_progress_and_sleep(0, &describe(&why)).await?;
     }
 }
 
@@ -212,7 +215,7 @@ async fn wait_for_vcenter_host(
     machine: &DeviceActionContext<'_>,
     must_serve: bool,
 ) -> Result<(), JobError> {
-    let wait = PollTimer::new(machine);
+    let wait = FirmwarePollTimer::new(machine);
     loop {
         let why = match out_of_service::poll_vcenter_host(machine).await? {
             Some(Err(failure))
@@ -231,6 +234,6 @@ async fn wait_for_vcenter_host(
         if wait.has_elapsed_poll_intervals(STALL_POLLS) || machine.call.is_forced && !must_serve {
             return Err(JobError::Failed(why));
         }
-        wait.report_and_sleep(50, &format!("{}: {why}", machine.name())).await?;
+        wait.report_progress_and_sleep(50, &format!("{}: {why}", machine.name())).await?;
     }
 }

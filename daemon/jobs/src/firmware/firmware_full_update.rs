@@ -216,7 +216,7 @@ async fn run_flash_child_job(
         deadline_s: 2 * LIMIT_S.1,
         child_options: child_options.clone(),
     };
-    Ok(match machine.run.world().run_child(child).await {
+    Ok(match machine.run.environment().run_child(child).await {
         Ok(record) => FirmwareTargetFlashResult::from_record(&record),
         Err(error @ (JobError::Cancelled(_) | JobError::Timeout(_))) => {
             FirmwareTargetFlashResult::not_started(FirmwareTargetOutcome::NotRun, error)

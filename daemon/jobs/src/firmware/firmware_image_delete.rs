@@ -34,7 +34,7 @@ async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "image");
     run.last_change_revision(&path(&["firmware"]));
     image_and_plan_lookup::find_image(&run.state(), run.params())?;
-    image_and_plan_lookup::check_image_unused(&run, name)?;
+    image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;
     image_and_plan_lookup::check_unused_by_snapshots(&run, name)?;
     run.remove_config(&path(&["firmware", "images", name]))?;
     Ok(Value::Null)

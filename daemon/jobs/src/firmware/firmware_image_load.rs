@@ -123,7 +123,7 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
             let registry = DeviceRegistry::from_config(&state.config);
             let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
             let volume = find_entry(&registry.volumes, ("from", "remote volume"), name)?;
-            load.logins = registry.select_credentials(&volume.credential);
+            load.logins = registry.credentials_by_names(&volume.credential);
             (load.from, load.bucket) = match volume.url.strip_prefix("file://") {
                 _ if key.split('/').any(|part| part == "..") => {
                     return reject("give a path without `..`");
@@ -177,7 +177,7 @@ async fn import_on_any_node(
     for node in probe_requests::online_nodes_reaching_device(run, &via)
         .map_err(|failure| JobError::Failed(failure.why))?
     {
-        run.world().report_progress(0, &format!("node {node} reads"));
+        run.environment().report_progress(0, &format!("node {node} reads"));
         match image_replicas::send_image_store_request(
             run,
             node,
@@ -206,7 +206,7 @@ async fn import_and_replicate(run: &Run) -> Result<FirmwareImportResult, JobErro
         loaded = import_on_any_node(run, &load).await?;
     }
     for (name, fields) in loaded.images.iter().filter(|_| !run.is_action_dry_run()) {
-        run.world().report_progress(50, &format!("nodes copy {name}"));
+        run.environment().report_progress(50, &format!("nodes copy {name}"));
         image_replicas::ensure_replicated(run, &FirmwareImageMetadata::parse(fields)?.file)
             .await?
             .map_err(JobError::Failed)?;

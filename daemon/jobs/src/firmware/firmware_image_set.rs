@@ -61,7 +61,7 @@ async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "image");
     let fields = merge_image_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
-    image_and_plan_lookup::check_image_unused(&run, name)?;
+    image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;
     if run.get_config(&at).is_some_and(|old| old["version"] != fields["version"]) {
         image_and_plan_lookup::check_unused_by_snapshots(&run, name)?;
     }

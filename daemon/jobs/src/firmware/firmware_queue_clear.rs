@@ -44,7 +44,7 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
     let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let force = run.bool_param("force", false);
-    let open = machine.memoize("open", check_and_list_queue(&machine, force)).await?;
+    let open = machine.memoize("open", list_clearable_bmc_jobs(&machine, force)).await?;
     let request = (
         DeviceActionRequest::Update(BmcFirmwareUpdateRequest::ClearQueue { force }),
         EXTERNAL_POLICY,
@@ -60,7 +60,7 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
 }
 
 /// Checks the preconditions, and returns the paths of the BMC's unfinished update jobs.
-async fn check_and_list_queue(
+async fn list_clearable_bmc_jobs(
     machine: &DeviceActionContext<'_>,
     force: bool,
 ) -> Result<Vec<String>, JobError> {
@@ -69,7 +69,7 @@ async fn check_and_list_queue(
     decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
     // A finished update keeps its hold (reservation) on the device while the BMC's queue is stuck.
     // Such a hold must not block this job.
-    let state = machine.run.world().latest_state();
+    let state = machine.run.environment().latest_state();
     if DeviceHold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some())
     {
         decline_if(super::preconditions::hold_refusal_reason(

@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
         groups: access_rights::VIEWER_GROUPS,
         state_check: shared_params::check_device_selectors,
-        scope: Some(access_rights::permits_for_read_job),
+        scope: Some(access_rights::permit_scope_for_read_job),
         ..update_options::ACT
     },
     run: |run| Box::pin(firmware_status(run)),

@@ -130,7 +130,9 @@ fn check_params_against_state(
         .transpose()?;
     params
         .get("tell")
-        .map(|_| registry.find_action_program("tell", shared_params::str_param(params, "tell")))
+        .map(|_| {
+            registry.find_device_action_program("tell", shared_params::str_param(params, "tell"))
+        })
         .transpose()?;
     preconditions::parse_required_checks(&registry, params).map(drop)
 }
@@ -187,7 +189,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
         ];
         let words = words.map(|(key, word)| (key.to_owned(), word)).into();
         let step = DeviceActionRequest::Program {
-            program: registry.find_action_program("tell", name)?,
+            program: registry.find_device_action_program("tell", name)?,
             words,
         };
         let answer = master
@@ -206,7 +208,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
 
 async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let planned = async {
-        rollout::wait_for_orphaned_jobs(run).await?;
+        rollout::wait_for_orphaned_child_jobs(run).await?;
         let (mut plan, mut params) = match run.str_param("plan") {
             Some(id) => load_plan(run, id).await?,
             None => (update_planner::build_plan(run).await?, Params::new()),
@@ -233,7 +235,7 @@ async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params)
     let record = image_and_plan_lookup::find_plan_record(run, id)
         .filter(|plan| run.caller_job_visibility().can_see_job(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
-    let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
+    let called = run.environment().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);
     if age_us > Some(saved_plans::LIFETIME_US.cast_signed()) {
         return Err(JobError::Conflict(format!(
@@ -250,7 +252,8 @@ async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params)
         }
     }
     let before = all.clone();
-    update_planner::check_image_files(run, &images_from_config(&state.config), &mut all).await?;
+    update_planner::decline_unavailable_images(run, &images_from_config(&state.config), &mut all)
+        .await?;
     if let Some((row, _)) =
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {

@@ -68,14 +68,14 @@ pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
 }
 
 /// Declines a change to an image that an unfinished job is going to write.
-pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
+pub fn check_image_unused_by_jobs(run: &Run, image: &str) -> Result<(), JobError> {
     let is_in = |rows: &Value| {
         rows.as_array().into_iter().flatten().any(|row| {
             row["image"] == image
                 && FirmwareTargetOutcome::from_output(row) == Some(FirmwareTargetOutcome::Ready)
         })
     };
-    for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {
+    for job in run.environment().latest_state().jobs.values().filter(|job| !job.has_ended()) {
         let params = &job.record.parameters;
         let needs = match (&*job.record.name, job.recorded.get(PLAN_KEY)) {
             ("firmware_flash", _) => shared_params::str_param(params, "image") == image,

@@ -25,7 +25,7 @@ pub async fn send_image_store_request<T: DeserializeOwned>(
 
 /// The members that are online.
 pub fn online_nodes(run: &Run) -> Vec<u32> {
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     state
         .members
         .keys()
@@ -41,7 +41,7 @@ pub async fn ensure_replicated(
     run: &Run,
     file: &FirmwareFileNameSizeHash,
 ) -> Result<Result<Vec<u32>, String>, JobError> {
-    let state = run.world().latest_state();
+    let state = run.environment().latest_state();
     let mut round = 0;
     let needed = state.voters().count().min(2);
     loop {

@@ -7,7 +7,7 @@ use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
@@ -35,7 +35,7 @@ impl BmcSystemAndFirmware {
     fn from_report(
         mut report: DeviceCheckReport,
     ) -> Result<BmcSystemAndFirmware, DeviceCheckFailure> {
-        report.cells.remove(&DeviceCheck::Bmc).transpose()?;
+        report.cells.remove(&DeviceCheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both.ok_or_else(|| {
             DeviceCheckFailureKind::Skipped.into_failure("it has no BMC with Redfish")
@@ -104,7 +104,7 @@ pub async fn poll_firmware_status(
     depth: FirmwarePollDepth,
 ) -> Result<Result<BmcSystemAndFirmware, DeviceCheckFailure>, JobError> {
     Ok(BmcSystemAndFirmware::from_report(
-        machine.probe_once(DeviceProbeKind::Firmware(depth), &[DeviceCheck::Bmc]).await?,
+        machine.probe_once(DeviceProbeKind::Firmware(depth), &[DeviceCheckKind::Bmc]).await?,
     ))
 }
 
@@ -125,9 +125,10 @@ pub async fn poll_fleet_firmware(
         let done = statuses.len();
         let count = devices.len();
         run.report_progress(done, count, &format!("{done} of {count} BMCs read"));
-        let mut found =
-            probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![DeviceCheck::Bmc])
-                .await;
+        let mut found = probe_requests::probe_devices(run, registry, batch, &base, &|_| {
+            vec![DeviceCheckKind::Bmc]
+        })
+        .await;
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {

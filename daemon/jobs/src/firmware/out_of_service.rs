@@ -2,7 +2,7 @@
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
 use super::plan_rows::FirmwarePlanRow;
-use super::poll_timer::PollTimer;
+use super::poll_timer::FirmwarePollTimer;
 use super::update_options::ACT_PARAMS;
 use super::{flash, preconditions};
 use crate::JobError;
@@ -15,7 +15,7 @@ use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::action_request::{DeviceActionRequest, SlurmDrainRequest};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
 use tiebeam_devices::firmware::image::images_from_config;
@@ -43,10 +43,10 @@ pub async fn enter_maintenance(
     };
     let evacuates = !rows.iter().all(stays_in_service);
     let hold: DeviceHold =
-        machine.memoize("hold", check_and_build_hold(machine, evacuates)).await?;
+        machine.memoize("hold", plan_maintenance_hold(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
     let claim = ChildJobRequest::for_config_write("device_claim", params, child_options);
-    machine.memoize("held", machine.run.run_required_child(claim)).await?;
+    machine.memoize("held", machine.run.run_child_job_or_decline(claim)).await?;
     if !evacuates {
         return machine.memoize("out", async { ensure_update_not_stopped(machine) }).await;
     }
@@ -84,7 +84,7 @@ pub async fn enter_maintenance(
 /// Fails if this job or its parent `firmware_update` job was stopped. A child job may outlive its
 /// parent only once flashing has begun.
 fn ensure_update_not_stopped(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    match machine.run.world().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
+    match machine.run.environment().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
         false => machine.ensure_not_stopped(),
     }
@@ -92,21 +92,21 @@ fn ensure_update_not_stopped(machine: &DeviceActionContext<'_>) -> Result<(), Jo
 
 /// Checks the preconditions and builds the device's hold (reservation), which lists the steps to
 /// undo after the update.
-async fn check_and_build_hold(
+async fn plan_maintenance_hold(
     machine: &DeviceActionContext<'_>,
     evacuates: bool,
 ) -> Result<DeviceHold, JobError> {
     let run = machine.run;
-    let wait = PollTimer::new(machine);
+    let wait = FirmwarePollTimer::new(machine);
     let declined = |failure: DeviceCheckFailure| JobError::Declined(failure.why);
     decline_if(preconditions::hold_refusal_reason(
-        &run.world().latest_state(),
+        &run.environment().latest_state(),
         machine.name(),
         run.caller(),
     ))?;
-    while let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
+    while let Some(why) = run.environment().latest_state().device_busy_reason(machine.name()) {
         decline_if(wait.has_elapsed_poll_intervals(STALL_POLLS).then(|| why.clone()))?;
-        wait.report_and_sleep(0, &format!("{}: {why}", machine.name()))
+        wait.report_progress_and_sleep(0, &format!("{}: {why}", machine.name()))
             .await
             .and(ensure_update_not_stopped(machine))?;
     }
@@ -115,9 +115,9 @@ async fn check_and_build_hold(
         &flash::poll_full_inventory(machine).await?,
         run.params(),
     ))?;
-    let majority = quorum_guard::confirm_quorum_survives(machine).await;
+    let majority = quorum_guard::check_quorum_with_fresh_contact(machine).await;
     ensure_update_not_stopped(machine).and(majority)?;
-    quorum_guard::step_down_if_affected(machine).await?;
+    quorum_guard::step_down_if_master_affected(machine).await?;
     let mut undo = BTreeSet::new();
     if evacuates
         && machine.device.entry.scheduler.is_some()
@@ -154,7 +154,7 @@ pub async fn poll_vcenter_host(
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
     let mut found =
-        vcenter.probe_once(DeviceProbeKind::Hosts(Some(name)), &[DeviceCheck::Bmc]).await?;
+        vcenter.probe_once(DeviceProbeKind::Hosts(Some(name)), &[DeviceCheckKind::Bmc]).await?;
     let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
@@ -185,7 +185,7 @@ async fn wait_for_vm_evacuation(
     machine: &DeviceActionContext<'_>,
     vcenter_message: &str,
 ) -> Result<(), JobError> {
-    let mut wait = PollTimer::new(machine);
+    let mut wait = FirmwarePollTimer::new(machine);
     let mut fewest = usize::MAX;
     let mut furthest = None;
     while let Some(polled) = poll_vcenter_host(machine).await? {
@@ -195,7 +195,7 @@ async fn wait_for_vm_evacuation(
                 // Restart the stall timer when a VM leaves or the task's progress rises. On vSAN,
                 // the maintenance mode task still moves data after the last VM has left.
                 if guests.len() < fewest || progress > furthest {
-                    wait = PollTimer::new(machine);
+                    wait = FirmwarePollTimer::new(machine);
                     fewest = fewest.min(guests.len());
                     furthest = furthest.max(progress);
                 }
@@ -213,7 +213,7 @@ async fn wait_for_vm_evacuation(
             wait.has_elapsed_poll_intervals(STALL_POLLS)
                 .then(|| format!("no maintenance mode: {state}. {vcenter_message}")),
         )?;
-        wait.report_and_sleep(0, &format!("{}: {state}", machine.name()))
+        wait.report_progress_and_sleep(0, &format!("{}: {state}", machine.name()))
             .await
             .and(ensure_update_not_stopped(machine))?;
     }

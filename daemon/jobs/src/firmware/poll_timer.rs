@@ -6,15 +6,15 @@ use crate::devices::action::action_context::DeviceActionContext;
 /// An in-memory timer for polling loops. After a failover the new master restarts the timer, which
 /// only lengthens the wait. Hard deadlines are persisted separately.
 #[derive(Clone, Copy)]
-pub struct PollTimer<'a> {
+pub struct FirmwarePollTimer<'a> {
     machine: &'a DeviceActionContext<'a>,
     since_us: u64,
 }
 
-impl<'a> PollTimer<'a> {
+impl<'a> FirmwarePollTimer<'a> {
     /// Starts the timer.
-    pub fn new(machine: &'a DeviceActionContext<'a>) -> PollTimer<'a> {
-        PollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
+    pub fn new(machine: &'a DeviceActionContext<'a>) -> FirmwarePollTimer<'a> {
+        FirmwarePollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
     }
 
     fn elapsed_ms(self) -> u64 {
@@ -32,11 +32,11 @@ impl<'a> PollTimer<'a> {
     }
 
     /// Reports progress and sleeps. The sleep grows with the elapsed time, up to one poll interval.
-    pub async fn report_and_sleep(self, percent: u8, text: &str) -> Result<(), JobError> {
-        let world = self.machine.run.world();
+    pub async fn report_progress_and_sleep(self, percent: u8, text: &str) -> Result<(), JobError> {
+        let environment = self.machine.run.environment();
         let interval_ms = self.machine.device.entry.poll_interval_ms();
-        world.report_progress(percent, text);
-        world.clock().sleep((self.elapsed_ms() / 10).max(2000).min(interval_ms)).await;
+        environment.report_progress(percent, text);
+        environment.clock().sleep((self.elapsed_ms() / 10).max(2000).min(interval_ms)).await;
         self.machine.ensure_not_stopped()
     }
 }

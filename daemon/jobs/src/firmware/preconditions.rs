@@ -49,20 +49,20 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
 /// a shutdown that has just begun. The period is one poll interval shorter than the timeout of
 /// `device_return`, so that job can wait for the period to end.
 pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) -> bool {
-    let world = machine.run.world();
+    let environment = machine.run.environment();
     let lasts_us =
         u64::from(UNRESPONSIVE_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
-    world.latest_state().past_device_actions(device).last().is_some_and(|act| {
+    environment.latest_state().past_device_actions(device).last().is_some_and(|act| {
         act.aim.verb == "firmware"
             && act.outcome == Outcome::Indeterminate
-            && world.clock().cluster_time_us() < act.ended_us + lasts_us
+            && environment.clock().cluster_time_us() < act.ended_us + lasts_us
     })
 }
 
 /// Returns a reason to decline a blade while its shared BMC may still be writing an image. The
 /// reason does not reveal the names of other blades.
 pub fn shared_bmc_refusal_reason(machine: &DeviceActionContext<'_>) -> Option<String> {
-    let state = machine.run.world().latest_state();
+    let state = machine.run.environment().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
     let is_behind_own = |name: &str| {
         let device =

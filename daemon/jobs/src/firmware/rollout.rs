@@ -6,7 +6,7 @@ use super::shared_bmc;
 use super::update_options::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
-use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
+use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
 use crate::devices::action::slurm_drain;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -66,8 +66,8 @@ type FirmwareResultsByMachine = BTreeMap<String, MachineFirmwareUpdateResult>;
 /// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
 /// Returns `None` if the caller needs no permit.
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
-    let state =
-        Some(run.world().latest_state()).filter(|state| !state.may_issue_permits(run.caller()))?;
+    let state = Some(run.environment().latest_state())
+        .filter(|state| !state.may_issue_permits(run.caller()))?;
     let rights = CallerDevicePermits::for_caller(
         &state,
         run.caller_and_time(),
@@ -77,9 +77,9 @@ pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
 }
 
 /// Waits for child jobs that are still running after their parent update was cancelled.
-pub async fn wait_for_orphaned_jobs(run: &Run) -> Result<(), JobError> {
+pub async fn wait_for_orphaned_child_jobs(run: &Run) -> Result<(), JobError> {
     while !run.bool_param("beside", false) {
-        let state = run.world().latest_state();
+        let state = run.environment().latest_state();
         let live = state.running.iter().map(|job| &state.jobs[job]);
         let orphans = live.filter(|job| {
             job.record.name.starts_with("firmware_") && state.is_orphaned_child_job(job)
@@ -88,7 +88,7 @@ pub async fn wait_for_orphaned_jobs(run: &Run) -> Result<(), JobError> {
         if ids.is_empty() {
             break;
         }
-        run.world()
+        run.environment()
             .report_progress(0, &format!("waits for {} of an earlier update", ids.join(", ")));
         run.clock().sleep(4 * TICK_MS).await;
         run.ensure_not_stopped()?;
@@ -112,12 +112,12 @@ pub async fn run_rollout(
         let ready = rows.iter().filter(|(_, rows)| rows.iter().any(FirmwarePlanRow::is_ready));
         let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
-        Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, &ACT_PARAMS, ready)).map(names))
+        Ok(<[_; 2]>::from(split_off_cluster_node_devices(run, &ACT_PARAMS, ready)).map(names))
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let params = plan.params.clone().unwrap_or_default();
     let count = others.len() + members.len();
-    let carriers = shared_bmc::bmc_updater_by_blade(&devices, &rows);
+    let carriers = shared_bmc::map_blades_to_updating_blade(&devices, &rows);
     let term = run.raft_term();
     let rollout = FirmwareRollout {
         run,
@@ -145,10 +145,11 @@ impl FirmwareRollout<'_> {
         at_once: usize,
         outcomes: &mut FirmwareResultsByMachine,
     ) -> Result<(), JobError> {
-        let world = self.run.world();
+        let environment = self.run.environment();
         let failures_max = self.run.int_param("stop_after_failures").unwrap_or(1);
-        let is_recorded =
-            |what: &str, name: &str| world.recorded_value(&format!("{what} {name}")).is_some();
+        let is_recorded = |what: &str, name: &str| {
+            environment.recorded_value(&format!("{what} {name}")).is_some()
+        };
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
         // First resume the child jobs that a previous master has started, so that their failures
@@ -176,7 +177,7 @@ impl FirmwareRollout<'_> {
                 }
             }
             self.report_progress(outcomes.len(), failures)?;
-            let end = match select(live.next(), world.clock().sleep(4 * TICK_MS)).await {
+            let end = match select(live.next(), environment.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
                 // `sleep` returns immediately once the job is stopping, so await the next result
                 // instead.
@@ -229,13 +230,13 @@ impl FirmwareRollout<'_> {
     }
 
     fn report_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
-        let world = self.run.world();
-        let state = self.run.world().latest_state();
+        let environment = self.run.environment();
+        let state = self.run.environment().latest_state();
         let mut texts = vec![format!("{done} of {} machines done", self.count)];
         texts.extend((failures > 0).then(|| format!("{failures} failed")));
         for child in state.live_child_jobs(&self.run.job_id()).take(NAMED_MAX) {
             let deepest = state.live_child_jobs(&child.record.job).next().unwrap_or(child);
-            texts.extend(world.history().job_progress_text(&deepest.record.job));
+            texts.extend(environment.history().job_progress_text(&deepest.record.job));
         }
         self.check_term_unchanged()
             .map(|()| self.run.report_progress(done, self.count, &texts.join("; ")))
@@ -276,14 +277,14 @@ impl FirmwareRollout<'_> {
         name: &String,
     ) -> Result<(String, MachineFirmwareUpdateResult), JobError> {
         let end = async {
-            self.run.world().record_value(&format!("begun {name}"), Value::Null).await?;
-            let was_drained = self.was_drained_externally(name).await?;
-            let end = match self.run.world().run_child(self.build_child_job(name)).await {
+            self.run.environment().record_value(&format!("begun {name}"), Value::Null).await?;
+            let was_drained = self.may_be_drained_externally(name).await?;
+            let end = match self.run.environment().run_child(self.build_child_job(name)).await {
                 Ok(record) => MachineFirmwareUpdateResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
-                    held: match self.wait_for_device_return(name, &record.job).await? {
+                    held: match self.wait_until_back_in_service(name, &record.job).await? {
                         None if !was_drained => self.external_drain_reason(name).await,
                         held => held,
                     },
@@ -316,7 +317,7 @@ impl FirmwareRollout<'_> {
     }
 
     /// Whether the machine may have been drained externally before its update began.
-    async fn was_drained_externally(&self, name: &str) -> Result<bool, JobError> {
+    async fn may_be_drained_externally(&self, name: &str) -> Result<bool, JobError> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
         }
@@ -329,21 +330,23 @@ impl FirmwareRollout<'_> {
         self.run.memoize_across_reruns(&format!("drained {name}"), query).await
     }
 
-    async fn wait_for_device_return(
+    async fn wait_until_back_in_service(
         &self,
         name: &str,
         job: &str,
     ) -> Result<Option<String>, JobError> {
-        let world = self.run.world();
-        while DeviceHold::for_device(&world.latest_state().config, name)
+        let environment = self.run.environment();
+        while DeviceHold::for_device(&environment.latest_state().config, name)
             .is_some_and(|hold| hold.job.as_deref() == Some(job))
         {
             let stopped =
                 || self.run.stop_reason().map(|_| format!("device_return follows job {job}"));
-            if let Some(why) = world.cluster().last_retry_error("held", name).or_else(stopped) {
+            if let Some(why) =
+                environment.cluster().last_background_task_error("held", name).or_else(stopped)
+            {
                 return Ok(Some(why));
             }
-            world.clock().sleep(TICK_MS).await;
+            environment.clock().sleep(TICK_MS).await;
             self.check_term_unchanged()?;
         }
         Ok(None)

@@ -17,7 +17,7 @@ pub fn updates_shared_bmc(row: &FirmwarePlanRow) -> bool {
 }
 
 /// Maps each blade to the neighboring blade that is planned to update their shared BMC.
-pub fn bmc_updater_by_blade(
+pub fn map_blades_to_updating_blade(
     devices: &BTreeMap<String, Device>,
     rows: &FirmwarePlanRowsByDevice,
 ) -> BTreeMap<String, String> {

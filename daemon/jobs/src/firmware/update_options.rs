@@ -1,7 +1,7 @@
 //! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
 //! share.
 
-use crate::devices::action::action_params::{DeviceActionKind, DeviceActionParams};
+use crate::devices::action::action_params::{DeviceActionParams, ParsedDeviceAction};
 use crate::devices::shared_params;
 use serde::Deserialize;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -107,7 +107,7 @@ pub const ACT: JobDeclaration = JobDeclaration {
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),
-    verb: DeviceActionKind::Restart(None),
+    verb: ParsedDeviceAction::Restart(None),
     is_forced: false,
 };
 

@@ -12,7 +12,7 @@ use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::{
     FirmwareComponentKind, FirmwareImageMetadata, FirmwareImagesByName, images_from_config,
@@ -72,8 +72,8 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         });
         all.insert(name.clone(), rows);
     }
-    check_image_files(run, &images, &mut all).await?;
-    warn_of_skew_and_repin(run, &devices, &statuses, &all);
+    decline_unavailable_images(run, &images, &mut all).await?;
+    warn_of_bmc_clock_and_key_change(run, &devices, &statuses, &all);
     warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
@@ -173,7 +173,7 @@ fn choose_row_image(
 
 /// Declines the rows whose image file is missing. Declines the entire job if a BMC must download a
 /// file and no node serves files.
-pub async fn check_image_files(
+pub async fn decline_unavailable_images(
     run: &Run,
     images: &FirmwareImagesByName,
     all: &mut FirmwarePlanRowsByDevice,
@@ -200,7 +200,7 @@ pub async fn check_image_files(
     Ok(())
 }
 
-fn warn_of_skew_and_repin(
+fn warn_of_bmc_clock_and_key_change(
     run: &Run,
     devices: &[Device],
     statuses: &[Result<BmcSystemAndFirmware, String>],
@@ -278,12 +278,12 @@ async fn warn_of_active_users(
         ..DevicePollRequest::default()
     };
     let found = probe_requests::probe_devices(run, registry, &devices, &base, &|_| {
-        vec![DeviceCheck::Users]
+        vec![DeviceCheckKind::Users]
     })
     .await;
     let used = found
         .iter()
-        .filter(|(_, report)| report.value_of_check(&DeviceCheck::Users).as_u64() > Some(0));
+        .filter(|(_, report)| report.value_of_check(&DeviceCheckKind::Users).as_u64() > Some(0));
     let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
     if !names.is_empty() {
         let text = "users are logged in, which declines a restart unless the plan has `busy`";

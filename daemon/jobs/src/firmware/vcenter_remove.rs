@@ -38,7 +38,7 @@ fn remove_vcenter_entry(
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {
-    registry_edit::edit_copy_in_job(&run, remove_vcenter_entry)?;
+    registry_edit::edit_copy_and_track_reads(&run, remove_vcenter_entry)?;
     run.remove_config(&path(&["vcenters", shared_params::str_param(run.params(), "name")]))?;
     Ok(Value::Null)
 }

@@ -58,7 +58,7 @@ fn set_vcenter_entry(
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "name");
-    let (registry, _) = registry_edit::edit_copy_in_job(&run, set_vcenter_entry)?;
+    let (registry, _) = registry_edit::edit_copy_and_track_reads(&run, set_vcenter_entry)?;
     let at = path(&["vcenters", name]);
     run.last_change_revision(&at);
     run.set_config(&at, json!(registry.vcenters.get(name)))?;

@@ -10,7 +10,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::{Device, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -49,7 +49,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
         ..DevicePollRequest::default()
     };
     let mut found = probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| {
-        vec![DeviceCheck::Bmc]
+        vec![DeviceCheckKind::Bmc]
     })
     .await;
     let found = found.remove(name).unwrap_or_default();

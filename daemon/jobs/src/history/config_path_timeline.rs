@@ -4,13 +4,15 @@
 use super::reader::{
     ConfigChangeQuery, HistoryRecordQuery, HistoryScanCoverage, ScannedHistoryRecord,
 };
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::shown;
-use tiebeam_proto::timeline::{Seen, answers, change_at_path, changes_at_path, in_order, rows};
+use tiebeam_proto::timeline::{
+    Seen, answers, in_order, narrow_change_to_path, narrow_changes_to_path, rows,
+};
 
 /// The period that is searched for manual edits if `since` is not given: one week.
 const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
@@ -20,7 +22,7 @@ const DIFFERS_AT: &str = "; it differs at ";
 
 /// Collects the changes to one config path during a scan of the history, newest first.
 struct ConfigPathChangeCollector<'a> {
-    question: &'a WhatHappenedContext<'a>,
+    question: &'a HistoryTimelineQueryContext<'a>,
     path: ConfigPath,
     /// The record of the last job that changed the path. Its list of changes is cut down to the
     /// first change at or below the path.
@@ -33,9 +35,9 @@ struct ConfigPathChangeCollector<'a> {
 }
 
 pub(super) fn build_path_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     path: &ConfigPath,
-) -> Result<TimelineReport, JobError> {
+) -> Result<HistoryTimelineReport, JobError> {
     let mut query = ConfigChangeQuery {
         path: path.clone(),
         last_revision: question.state.config.revision_at(path),
@@ -58,7 +60,7 @@ pub(super) fn build_path_timeline(
     }
     changes.listed.reverse();
     let rows = rows(&in_order(changes.listed, 0), &question.names);
-    Ok(TimelineReport {
+    Ok(HistoryTimelineReport {
         sentences,
         tally: rows.iter().collect(),
         rows,
@@ -70,7 +72,7 @@ pub(super) fn build_path_timeline(
 
 impl<'a> ConfigPathChangeCollector<'a> {
     fn scan_history(
-        question: &'a WhatHappenedContext<'a>,
+        question: &'a HistoryTimelineQueryContext<'a>,
         query: &ConfigChangeQuery,
     ) -> Result<(ConfigPathChangeCollector<'a>, HistoryScanCoverage), JobError> {
         let path = query.path.clone();
@@ -97,7 +99,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
 
     fn visit_record(&mut self, found: ScannedHistoryRecord<'_>) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);
-        record.change = changes_at_path(&record.change, self.path.as_str());
+        record.change = narrow_changes_to_path(&record.change, self.path.as_str());
         let is_later = self.question.until.is_some_and(|until| record.at() > until);
         if record.change.is_empty() || is_later {
             return ControlFlow::Continue(());
@@ -123,7 +125,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
         };
         let quoted = &last.change[0].path;
         if self.previous.is_none()
-            && record.change.iter().any(|one| change_at_path(one, quoted).is_some())
+            && record.change.iter().any(|one| narrow_change_to_path(one, quoted).is_some())
         {
             self.previous = Some(record.clone());
         }
@@ -149,7 +151,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
 }
 
 fn describe_unchanged_path(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     path: &ConfigPath,
     coverage: HistoryScanCoverage,
 ) -> String {
@@ -162,7 +164,7 @@ fn describe_unchanged_path(
 }
 
 fn describe_manual_edits(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     path: &ConfigPath,
 ) -> Result<Vec<String>, JobError> {
     let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));

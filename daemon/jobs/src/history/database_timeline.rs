@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a database: its failover events and its jobs.
 
 use super::reader::HistoryRecordQuery;
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use tiebeam_proto::timeline::Seen;
 
@@ -20,7 +20,7 @@ pub(super) fn is_job_on_database(record: &Seen, database: &str) -> bool {
 }
 
 /// Whether the caller may see the events of databases. That requires the right to run `db_info`.
-pub(super) fn may_see_events(question: &WhatHappenedContext<'_>) -> bool {
+pub(super) fn may_see_events(question: &HistoryTimelineQueryContext<'_>) -> bool {
     crate::find_job("db_info").is_some_and(|job| {
         let rights = crate::declared_rights(&job.declaration, question.run.params());
         question.state.authorize(question.run.caller(), &rights).is_ok()
@@ -28,18 +28,22 @@ pub(super) fn may_see_events(question: &WhatHappenedContext<'_>) -> bool {
 }
 
 pub(super) fn build_database_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     database: &str,
     has_live_jobs: bool,
-) -> Result<TimelineReport, JobError> {
+) -> Result<HistoryTimelineReport, JobError> {
     let listing = |record: &Seen| {
         TimelineRowInclusion::counted_if(
             is_event_of_database(record, database) || is_job_on_database(record, database),
         )
     };
-    let mut answer =
-        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
-            .answer;
+    let mut answer = HistoryTimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        listing,
+    )?
+    .answer;
     let events = &[PRIMARY_EVENT];
     let query =
         HistoryRecordQuery { until: question.until, events, ..HistoryRecordQuery::default() };

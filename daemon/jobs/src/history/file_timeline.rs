@@ -1,7 +1,7 @@
 //! Builds the `what_happened` report for a bucket, or for a folder or file in it.
 
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use tiebeam_core::bucket_files::bucket_of;
 use tiebeam_proto::timeline::Seen;
@@ -22,14 +22,18 @@ pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
 }
 
 pub(super) fn build_file_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     path: &str,
     has_live_jobs: bool,
-) -> Result<TimelineReport, JobError> {
+) -> Result<HistoryTimelineReport, JobError> {
     let listing = |record: &Seen| TimelineRowInclusion::counted_if(is_job_on_file(record, path));
-    let mut answer =
-        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
-            .answer;
+    let mut answer = HistoryTimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        listing,
+    )?
+    .answer;
     answer.sentences.push(answer.summary_sentence(has_live_jobs));
     Ok(answer)
 }

@@ -2,7 +2,7 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             errors: `complete` is then false, and `missing` says which records are missing \
             and why. With millions of records, the job can take minutes. `tiebeamd check` \
             does the same offline.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         deadline_s: Some(3600),
         ..JobDeclaration::READ
     },

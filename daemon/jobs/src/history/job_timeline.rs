@@ -3,8 +3,10 @@
 
 use super::node_timeline::offline_event_before;
 use super::reader::HistoryScanCoverage;
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{DEFAULT_PERIOD_US, TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::what_happened_context::{
+    DEFAULT_PERIOD_US, HistoryTimelineQueryContext, HistoryTimelineReport,
+};
 use crate::JobError;
 use std::collections::BTreeSet;
 use tiebeam_core::membership::MemberLiveness;
@@ -17,15 +19,15 @@ use tiebeam_proto::timeline::{Placed, Seen, name_of};
 const CHANGED_MAX: usize = 20;
 
 pub(super) fn build_job_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     id: &str,
-) -> Result<TimelineReport, JobError> {
-    let world = question.run.world();
-    let found = world.history().find_job_by_id(id)?.filter(|seen| question.can_see(seen));
+) -> Result<HistoryTimelineReport, JobError> {
+    let environment = question.run.environment();
+    let found = environment.history().find_job_by_id(id)?.filter(|seen| question.can_see(seen));
     let job = found.ok_or_else(|| JobError::failed(format!("there is no job {id}")))?;
     let has_failed = job.outcome.is_some_and(|outcome| outcome != Outcome::Ok);
     let last_success =
-        if has_failed { world.history().previous_successful_job(&job)? } else { None };
+        if has_failed { environment.history().previous_successful_job(&job)? } else { None };
     let last_success = last_success.filter(|seen| question.can_see(seen));
     let begun = job.stages.submitted.unwrap_or(job.at());
     let from = last_success.as_ref().map_or(Time(begun.0 - DEFAULT_PERIOD_US), Seen::at);
@@ -55,8 +57,8 @@ pub(super) fn build_job_timeline(
             has_failed || is_itself || is_child || changes_locked || shares_lock,
         )
     };
-    let TimelineScanResult { placed, mut answer } =
-        TimelineScanResult::scan_history(question, from, until, listing)?;
+    let HistoryTimelineScanResult { placed, mut answer } =
+        HistoryTimelineScanResult::scan_history(question, from, until, listing)?;
 
     let compared = Compared {
         worked: last_success.as_ref(),
@@ -79,7 +81,7 @@ fn locked_paths(job: &Seen) -> Vec<&str> {
 
 /// Describes the daemon starts on the nodes where the job has commands.
 fn describe_daemon_starts(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     job: &Seen,
     placed: &[Placed],
 ) -> Vec<String> {
@@ -95,7 +97,7 @@ fn describe_daemon_starts(
 
 /// Describes what an unfinished job is waiting for: its start time, or commands on nodes.
 fn describe_wait_reasons(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     job: &Seen,
 ) -> Result<Vec<String>, JobError> {
     let live = job.job.as_deref().and_then(|id| question.state.live_job(id));

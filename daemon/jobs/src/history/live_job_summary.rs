@@ -1,8 +1,8 @@
 //! Describes unfinished jobs for `what_happened`. Such jobs have no history record yet, so they are
 //! read from the replicated state.
 
-use super::timeline_subject::TimelineSubject;
-use super::what_happened_context::WhatHappenedContext;
+use super::timeline_subject::HistoryTimelineSubject;
+use super::what_happened_context::HistoryTimelineQueryContext;
 use tiebeam_core::Job;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -13,8 +13,8 @@ const NAMED_MAX: usize = 3;
 /// Returns one sentence each for the running, waiting and deferred jobs that were submitted by
 /// `until`.
 pub(super) fn describe_live_jobs(
-    question: &WhatHappenedContext<'_>,
-    about: &TimelineSubject,
+    question: &HistoryTimelineQueryContext<'_>,
+    about: &HistoryTimelineSubject,
 ) -> Vec<String> {
     let state = &question.state;
     let is_relevant = |job: &&Job| {

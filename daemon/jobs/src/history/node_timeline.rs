@@ -2,12 +2,12 @@
 //! that failed on it.
 
 use super::reader::{HistoryRecordQuery, HistoryScanCoverage};
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers::{author, incidents_of_node};
+use tiebeam_proto::timeline::answers::{author, describe_node_incidents};
 use tiebeam_proto::timeline::outages::outages;
 use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
 
@@ -17,9 +17,9 @@ const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "remo
 const RUNNING_MAX: usize = 10;
 
 pub(super) fn build_node_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     node: u32,
-) -> Result<TimelineReport, JobError> {
+) -> Result<HistoryTimelineReport, JobError> {
     let mut failed = 0;
     let mut last_failed = None;
     let listing = |record: &Seen| {
@@ -30,15 +30,20 @@ pub(super) fn build_node_timeline(
         }
         TimelineRowInclusion::counted_if(involves_node(record, node))
     };
-    let TimelineScanResult { mut placed, mut answer } =
-        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?;
+    let HistoryTimelineScanResult { mut placed, mut answer } =
+        HistoryTimelineScanResult::scan_history(
+            question,
+            question.start_time(),
+            question.until,
+            listing,
+        )?;
     if !question.viewer.sees_all {
         return Ok(answer);
     }
     let departure = offline_event_before(question, node, Some(question.start_time()))?;
     placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
     placed.extend(jobs_running_at_outage(question, node, &placed)?);
-    answer.sentences = incidents_of_node(node, &placed, &question.names);
+    answer.sentences = describe_node_incidents(node, &placed, &question.names);
     if !outages(&placed).iter().any(|outage| outage.node == node) {
         answer.sentences.insert(0, describe_no_outage(question, node, answer.coverage));
     }
@@ -58,7 +63,7 @@ fn involves_node(record: &Seen, node: u32) -> bool {
 
 /// The event that took the node offline, if the node was still offline at `time`.
 pub(super) fn offline_event_before(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     node: u32,
     time: Option<Time>,
 ) -> Result<Option<Placed>, JobError> {
@@ -78,7 +83,7 @@ pub(super) fn offline_event_before(
 }
 
 fn jobs_running_at_outage(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     node: u32,
     placed: &[Placed],
 ) -> Result<Vec<Placed>, JobError> {
@@ -101,7 +106,7 @@ fn jobs_running_at_outage(
 }
 
 fn describe_no_outage(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     node: u32,
     coverage: HistoryScanCoverage,
 ) -> String {

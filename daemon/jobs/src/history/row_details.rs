@@ -5,7 +5,7 @@ use crate::Run;
 use crate::job_subject;
 use crate::job_summary::{describe_changes, describe_params};
 use serde_json::{Value, json};
-use tiebeam_proto::timeline::narrowed;
+use tiebeam_proto::timeline::narrow_changes_to_path;
 
 /// Adds a job's outcome, target and summary to its timeline row. Rows that are not jobs stay
 /// unchanged. If `path` is not empty, the summary covers only the changes at that config path.
@@ -20,7 +20,7 @@ pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     let changes = if path.is_empty() {
         record.change.to_vec()
     } else {
-        changes_at_path(&record.change, path)
+        narrow_changes_to_path(&record.change, path)
     };
     row["summary"] = json!(match job_subject::short_error(&record) {
         Some(error) => error,

@@ -4,7 +4,7 @@
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
 use super::reader::{HistoryRecordQuery, HistoryScanCoverage, ScannedHistoryRecord};
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -37,16 +37,16 @@ impl TimelineRowInclusion {
     }
 }
 
-pub(super) struct TimelineScanResult {
+pub(super) struct HistoryTimelineScanResult {
     /// The period's event records, and the newest of its records of other kinds, in chronological
     /// order.
     pub placed: Vec<Placed>,
     /// The timeline rows and totals. The summary sentences are not filled in yet.
-    pub answer: TimelineReport,
+    pub answer: HistoryTimelineReport,
 }
 
-struct TimelineRecordCollector<'a> {
-    question: &'a WhatHappenedContext<'a>,
+struct HistoryTimelineCollector<'a> {
+    question: &'a HistoryTimelineQueryContext<'a>,
     since: Time,
     until: Time,
     /// The records held in memory, newest first.
@@ -61,16 +61,16 @@ struct TimelineRecordCollector<'a> {
     cut_at: Option<Time>,
 }
 
-impl TimelineScanResult {
+impl HistoryTimelineScanResult {
     /// Scans a period of the history. The callback `listing` decides for each record that the
     /// caller may see, newest first, whether it gets a row.
     pub fn scan_history(
-        question: &WhatHappenedContext<'_>,
+        question: &HistoryTimelineQueryContext<'_>,
         since: Time,
         until: Option<Time>,
         mut listing: impl FnMut(&Seen) -> TimelineRowInclusion,
-    ) -> Result<TimelineScanResult, JobError> {
-        let mut collector = TimelineRecordCollector {
+    ) -> Result<HistoryTimelineScanResult, JobError> {
+        let mut collector = HistoryTimelineCollector {
             question,
             since,
             until: until.unwrap_or(Time(i64::MAX)),
@@ -97,7 +97,7 @@ impl TimelineScanResult {
     }
 }
 
-impl TimelineRecordCollector<'_> {
+impl HistoryTimelineCollector<'_> {
     fn visit_record(
         &mut self,
         found: ScannedHistoryRecord<'_>,
@@ -128,12 +128,12 @@ impl TimelineRecordCollector<'_> {
         if listing != TimelineRowInclusion::Omitted {
             record.condense(&self.question.names);
             let placed = Placed { index: found.index, seen: record, time, off_s: 0, log: 0 };
-            self.retain_or_count(placed, listing);
+            self.retain_record_or_tally_overflow(placed, listing);
         }
         ControlFlow::Continue(())
     }
 
-    fn retain_or_count(&mut self, placed: Placed, listing: TimelineRowInclusion) {
+    fn retain_record_or_tally_overflow(&mut self, placed: Placed, listing: TimelineRowInclusion) {
         let Some(row) = rows::row(&placed, &self.question.names) else { return };
         let folds = self.last_row.as_ref().is_some_and(|last| rows::folds(last, &row));
         let has_capacity = self.retained_rows < self.question.limit + SPARE_ROWS
@@ -152,7 +152,7 @@ impl TimelineRecordCollector<'_> {
     fn into_scan_result(
         mut self,
         coverage: HistoryScanCoverage,
-    ) -> Result<TimelineScanResult, JobError> {
+    ) -> Result<HistoryTimelineScanResult, JobError> {
         let question = self.question;
         let oldest = self.retained.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
         let later_steps =
@@ -173,7 +173,7 @@ impl TimelineRecordCollector<'_> {
         }
         let mut rows = rows(&placed, &question.names);
         rows.retain(|row| self.listed.contains_key(&row.record));
-        let answer = TimelineReport {
+        let answer = HistoryTimelineReport {
             sentences: Vec::new(),
             rows,
             left_out: self.left_out,
@@ -183,7 +183,7 @@ impl TimelineRecordCollector<'_> {
                 .cut_at
                 .map_or(coverage, |time| HistoryScanCoverage::Limit { time, revision: None }),
         };
-        Ok(TimelineScanResult { placed, answer })
+        Ok(HistoryTimelineScanResult { placed, answer })
     }
 }
 
@@ -194,7 +194,9 @@ fn add_to_tally(
     listing: TimelineRowInclusion,
 ) {
     match listing {
-        TimelineRowInclusion::Counted if record.kind == Some(Kind::Read) => tally.add_read(row),
+        TimelineRowInclusion::Counted if record.kind == Some(Kind::Read) => {
+            tally.count_read_only_job_row(row)
+        }
         TimelineRowInclusion::Counted => tally.add(row),
         TimelineRowInclusion::Shown | TimelineRowInclusion::Omitted => {}
     }

@@ -4,7 +4,7 @@ use super::database_timeline::is_job_on_database;
 use super::file_timeline::is_job_on_file;
 use super::reader::HistoryRecordQuery;
 use super::user_timeline;
-use super::what_happened_context::WhatHappenedContext;
+use super::what_happened_context::HistoryTimelineQueryContext;
 use crate::JobError;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::path_lock::JobPathLock;
@@ -15,7 +15,7 @@ use tiebeam_proto::timeline::Seen;
 /// The jobs that can delete an account.
 const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
 
-pub(super) enum TimelineSubject {
+pub(super) enum HistoryTimelineSubject {
     Everything,
     Path(ConfigPath),
     Node(u32),
@@ -26,37 +26,39 @@ pub(super) enum TimelineSubject {
     Job(String),
 }
 
-impl TimelineSubject {
-    pub fn from_params(question: &WhatHappenedContext<'_>) -> Result<TimelineSubject, JobError> {
+impl HistoryTimelineSubject {
+    pub fn from_params(
+        question: &HistoryTimelineQueryContext<'_>,
+    ) -> Result<HistoryTimelineSubject, JobError> {
         let Some(text) = question.run.str_param("about") else {
-            return Ok(TimelineSubject::Everything);
+            return Ok(HistoryTimelineSubject::Everything);
         };
         let unknown = || JobError::failed(format!("there is no {text}"));
         match text.split_once(':') {
-            Some(("user", name)) => Ok(TimelineSubject::User(name.to_owned())),
-            Some(("device", name)) => Ok(TimelineSubject::Device(name.to_owned())),
-            Some(("database", name)) => Ok(TimelineSubject::Database(name.to_owned())),
-            Some(("file", path)) => Ok(TimelineSubject::File(path.to_owned())),
-            Some(("job", id)) => Ok(TimelineSubject::Job(id.to_owned())),
+            Some(("user", name)) => Ok(HistoryTimelineSubject::User(name.to_owned())),
+            Some(("device", name)) => Ok(HistoryTimelineSubject::Device(name.to_owned())),
+            Some(("database", name)) => Ok(HistoryTimelineSubject::Database(name.to_owned())),
+            Some(("file", path)) => Ok(HistoryTimelineSubject::File(path.to_owned())),
+            Some(("job", id)) => Ok(HistoryTimelineSubject::Job(id.to_owned())),
             Some(("node", name)) => {
-                resolve_node(question, name).map(TimelineSubject::Node).ok_or_else(|| {
+                resolve_node(question, name).map(HistoryTimelineSubject::Node).ok_or_else(|| {
                     JobError::failed(format!(
                         "{text} never was a member; node_list has the members"
                     ))
                 })
             }
             Some(("path", at)) => {
-                parse_non_root_path(at).map(TimelineSubject::Path).ok_or_else(unknown)
+                parse_non_root_path(at).map(HistoryTimelineSubject::Path).ok_or_else(unknown)
             }
-            _ if parse_job_id(text).is_some() => Ok(TimelineSubject::Job(text.to_owned())),
-            _ => TimelineSubject::infer_from_name(question, text),
+            _ if parse_job_id(text).is_some() => Ok(HistoryTimelineSubject::Job(text.to_owned())),
+            _ => HistoryTimelineSubject::infer_from_name(question, text),
         }
     }
 
     fn infer_from_name(
-        question: &WhatHappenedContext<'_>,
+        question: &HistoryTimelineQueryContext<'_>,
         text: &str,
-    ) -> Result<TimelineSubject, JobError> {
+    ) -> Result<HistoryTimelineSubject, JobError> {
         let state = &question.state;
         // Do not reveal whether another user exists to a caller who may see only their own jobs.
         let may_know = text == question.viewer.user || question.viewer.sees_all;
@@ -66,19 +68,19 @@ impl TimelineSubject {
         let known_path = parse_non_root_path(text)
             .filter(|at| text.contains('/') || state.config.get(at).is_some());
         match (is_user, known_node, known_path) {
-            (true, None, None) => Ok(TimelineSubject::User(text.to_owned())),
-            (false, Some(node), None) => Ok(TimelineSubject::Node(node)),
-            (false, None, Some(path)) => Ok(TimelineSubject::Path(path)),
+            (true, None, None) => Ok(HistoryTimelineSubject::User(text.to_owned())),
+            (false, Some(node), None) => Ok(HistoryTimelineSubject::Node(node)),
+            (false, None, Some(path)) => Ok(HistoryTimelineSubject::Path(path)),
             (false, None, None)
                 if may_know && state.config.get_by_segments(&["devices", text]).is_some() =>
             {
-                Ok(TimelineSubject::Device(text.to_owned()))
+                Ok(HistoryTimelineSubject::Device(text.to_owned()))
             }
             (false, None, None) if state.config.get_by_segments(&["databases", text]).is_some() => {
-                Ok(TimelineSubject::Database(text.to_owned()))
+                Ok(HistoryTimelineSubject::Database(text.to_owned()))
             }
             (false, None, None) if may_know && is_former_user(question, text)? => {
-                Ok(TimelineSubject::User(text.to_owned()))
+                Ok(HistoryTimelineSubject::User(text.to_owned()))
             }
             (false, None, None) => Err(JobError::failed(format!(
                 "{text} is no path, node, user or job. Give a path from its top, such as \
@@ -94,34 +96,36 @@ impl TimelineSubject {
     /// left out and only their parent job matches.
     pub fn matches_job(&self, job: &Job) -> bool {
         let record = &job.record;
-        let aim = job.own_device_action();
+        let aim = job.direct_device_action();
         match self {
-            TimelineSubject::Everything => record.part_of().is_none(),
-            TimelineSubject::User(user) => *record.user == **user && record.part_of().is_none(),
-            TimelineSubject::Device(device) => {
+            HistoryTimelineSubject::Everything => record.part_of().is_none(),
+            HistoryTimelineSubject::User(user) => {
+                *record.user == **user && record.part_of().is_none()
+            }
+            HistoryTimelineSubject::Device(device) => {
                 Seen::read(&canonical::of_sorted(record)).is_about_device(device)
             }
-            TimelineSubject::Database(database) => {
+            HistoryTimelineSubject::Database(database) => {
                 is_job_on_database(&Seen::read(&canonical::of_sorted(record)), database)
             }
-            TimelineSubject::File(path) => {
+            HistoryTimelineSubject::File(path) => {
                 is_job_on_file(&Seen::read(&canonical::of_sorted(record)), path)
             }
-            TimelineSubject::Node(node) => {
+            HistoryTimelineSubject::Node(node) => {
                 aim.is_some_and(|aim| aim.member == Some(*node))
                     || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
             }
-            TimelineSubject::Path(path) => {
+            HistoryTimelineSubject::Path(path) => {
                 let reader = JobPathLock::read(path.as_str());
                 job.locks.iter().any(|lock| lock.conflicts_with(&reader))
             }
-            TimelineSubject::Job(_) => false,
+            HistoryTimelineSubject::Job(_) => false,
         }
     }
 }
 
 /// Resolves a node's name or id. The id of a former node is accepted too.
-fn resolve_node(question: &WhatHappenedContext<'_>, name: &str) -> Option<u32> {
+fn resolve_node(question: &HistoryTimelineQueryContext<'_>, name: &str) -> Option<u32> {
     let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
     let has_joined = |node: &u32| {
         question.names.contains_key(node) || question.state.incarnations.contains_key(node)
@@ -133,7 +137,10 @@ fn parse_non_root_path(text: &str) -> Option<ConfigPath> {
     ConfigPath::parse(text).ok().filter(|path| !path.is_root())
 }
 
-fn is_former_user(question: &WhatHappenedContext<'_>, name: &str) -> Result<bool, JobError> {
+fn is_former_user(
+    question: &HistoryTimelineQueryContext<'_>,
+    name: &str,
+) -> Result<bool, JobError> {
     for job in DELETING_JOBS {
         let query = HistoryRecordQuery { name: Some(job), ..HistoryRecordQuery::default() };
         let changes_it = |record: &Seen| !user_timeline::account_changes(record, name).is_empty();

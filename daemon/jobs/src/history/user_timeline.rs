@@ -1,12 +1,12 @@
 //! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
 //! to their account.
 
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
-use tiebeam_proto::timeline::{Seen, changes_at_path, rows};
+use tiebeam_proto::timeline::{Seen, narrow_changes_to_path, rows};
 
 /// Maximum number of summary sentences per topic. The topics are cancellations, account changes and
 /// deletions.
@@ -14,13 +14,13 @@ const NAMED_MAX: usize = 3;
 
 /// Returns a job's changes to a user's entry.
 pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
-    changes_at_path(&record.change, &format!("users/{user}"))
+    narrow_changes_to_path(&record.change, &format!("users/{user}"))
 }
 
 pub(super) fn build_user_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     user: &str,
-) -> Result<TimelineReport, JobError> {
+) -> Result<HistoryTimelineReport, JobError> {
     let mut changed = Vec::new();
     let mut deleted = Vec::new();
     let mut cancelled = Vec::new();
@@ -56,10 +56,14 @@ pub(super) fn build_user_timeline(
             TimelineRowInclusion::Omitted
         }
     };
-    let mut answer =
-        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
-            .answer;
-    answer.sentences.push(answer.tally.sentence_about(user));
+    let mut answer = HistoryTimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        listing,
+    )?
+    .answer;
+    answer.sentences.push(answer.tally.summary_sentence_for_user(user));
     answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));
     Ok(answer)
 }

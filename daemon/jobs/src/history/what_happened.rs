@@ -1,8 +1,8 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::timeline_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::timeline_subject::TimelineSubject;
-use super::what_happened_context::{TimelineReport, WhatHappenedContext};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::timeline_subject::HistoryTimelineSubject;
+use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
 use super::{
     config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
     user_timeline,
@@ -74,7 +74,9 @@ pub(crate) static JOB: Job = Job {
         ..JobDeclaration::READ
     },
     run: |run| {
-        run.run_history_scan(|run, history| what_happened(&WhatHappenedContext::new(run, history)))
+        run.run_history_scan(|run, history| {
+            what_happened(&HistoryTimelineQueryContext::new(run, history))
+        })
     },
 };
 
@@ -97,35 +99,37 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> {
+fn what_happened(question: &HistoryTimelineQueryContext<'_>) -> Result<Value, JobError> {
     if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
         return Err(JobError::Failed(format!(
             "`since` is in the future: it is {} now",
             question.to
         )));
     }
-    let about = TimelineSubject::from_params(question)?;
+    let about = HistoryTimelineSubject::from_params(question)?;
     let live = live_job_summary::describe_live_jobs(question, &about);
     let mut answer = match &about {
-        TimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
-        TimelineSubject::Device(device) => {
+        HistoryTimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
+        HistoryTimelineSubject::Device(device) => {
             build_device_timeline(question, device, !live.is_empty())?
         }
-        TimelineSubject::File(path) => {
+        HistoryTimelineSubject::File(path) => {
             file_timeline::build_file_timeline(question, path, !live.is_empty())?
         }
-        TimelineSubject::Database(name) => {
+        HistoryTimelineSubject::Database(name) => {
             let visible_database =
                 database_timeline::may_see_events(question).then(|| name.clone());
-            let question = WhatHappenedContext { visible_database, ..question.clone() };
+            let question = HistoryTimelineQueryContext { visible_database, ..question.clone() };
             database_timeline::build_database_timeline(&question, name, !live.is_empty())?
         }
-        TimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
-        TimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,
-        TimelineSubject::Path(path) => config_path_timeline::build_path_timeline(question, path)?,
-        TimelineSubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
+        HistoryTimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
+        HistoryTimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,
+        HistoryTimelineSubject::Path(path) => {
+            config_path_timeline::build_path_timeline(question, path)?
+        }
+        HistoryTimelineSubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
     };
-    let is_partial = !question.viewer.sees_all && !matches!(about, TimelineSubject::Job(_));
+    let is_partial = !question.viewer.sees_all && !matches!(about, HistoryTimelineSubject::Job(_));
     if is_partial {
         // Replace the summary with plain counts, because the full summary would reveal facts from
         // records that the caller may not see.
@@ -134,7 +138,7 @@ fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> 
     }
     // For a device, list a running action first, because it matters more than the last finished
     // action.
-    let live_comes_first = matches!(about, TimelineSubject::Device(_)) && !is_partial;
+    let live_comes_first = matches!(about, HistoryTimelineSubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
     answer.sentences.extend(answer.coverage.incompleteness_warning());
@@ -147,7 +151,7 @@ fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> 
     }
     let mut rows = Vec::from_iter(answer.rows.iter().map(|row| json!(row)));
     if question.run.bool_param("details", false) {
-        let path = if let TimelineSubject::Path(path) = &about { path.as_str() } else { "" };
+        let path = if let HistoryTimelineSubject::Path(path) = &about { path.as_str() } else { "" };
         rows.iter_mut().for_each(|row| row_details::add_job_details(question.run, row, path));
     }
     Ok(json!({
@@ -160,24 +164,26 @@ fn what_happened(question: &WhatHappenedContext<'_>) -> Result<Value, JobError> 
 }
 
 fn build_cluster_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     has_live_jobs: bool,
-) -> Result<TimelineReport, JobError> {
-    let TimelineScanResult { placed, mut answer } =
-        TimelineScanResult::scan_history(question, question.start_time(), question.until, |_| {
-            TimelineRowInclusion::Counted
-        })?;
+) -> Result<HistoryTimelineReport, JobError> {
+    let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        |_| TimelineRowInclusion::Counted,
+    )?;
     answer.sentences = answers::incidents(&placed, &question.names);
     answer.sentences.push(answer.summary_sentence(has_live_jobs));
     Ok(answer)
 }
 
 fn build_device_timeline(
-    question: &WhatHappenedContext<'_>,
+    question: &HistoryTimelineQueryContext<'_>,
     device: &str,
     has_live_jobs: bool,
-) -> Result<TimelineReport, JobError> {
-    let period = TimelineScanResult::scan_history(
+) -> Result<HistoryTimelineReport, JobError> {
+    let period = HistoryTimelineScanResult::scan_history(
         question,
         question.start_time(),
         question.until,

@@ -18,7 +18,7 @@ const DEFAULT_LIMIT: usize = 200;
 
 /// One call of `what_happened`.
 #[derive(Clone)]
-pub(super) struct WhatHappenedContext<'a> {
+pub(super) struct HistoryTimelineQueryContext<'a> {
     pub run: &'a Run,
     pub history: &'a dyn HistoryReader,
     pub state: Arc<State>,
@@ -36,7 +36,7 @@ pub(super) struct WhatHappenedContext<'a> {
     pub visible_database: Option<String>,
 }
 
-pub(super) struct TimelineReport {
+pub(super) struct HistoryTimelineReport {
     pub sentences: Vec<String>,
     pub rows: Vec<Row>,
     pub left_out: u64,
@@ -46,12 +46,12 @@ pub(super) struct TimelineReport {
     pub coverage: HistoryScanCoverage,
 }
 
-impl<'a> WhatHappenedContext<'a> {
-    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> WhatHappenedContext<'a> {
+impl<'a> HistoryTimelineQueryContext<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> HistoryTimelineQueryContext<'a> {
         let time = |name: &str| run.str_param(name).and_then(Time::parse);
         let now = Time(run.clock().now().0 - run.clock().clock_error_us());
         let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
-        WhatHappenedContext {
+        HistoryTimelineQueryContext {
             run,
             history,
             state: run.state(),
@@ -115,7 +115,7 @@ impl<'a> WhatHappenedContext<'a> {
     }
 }
 
-impl TimelineReport {
+impl HistoryTimelineReport {
     /// Summarises the totals in one sentence. The sentence claims that nothing happened only if the
     /// entire period was scanned.
     pub fn summary_sentence(&self, has_live_jobs: bool) -> String {

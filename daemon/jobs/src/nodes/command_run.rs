@@ -82,7 +82,7 @@ pub(crate) static JOB: Job = Job {
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
         precheck: check_params,
-        targets: crate::node_selector::active_node_targets,
+        targets: crate::node_selector::unsuspended_node_targets,
         ..JobDeclaration::ACT
     },
     run: |run| Box::pin(command_run(run)),
@@ -118,7 +118,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         let text = "`leave` is possible once every node has this version: see cluster_info";
         return Err(JobError::Declined(text.to_owned()));
     }
-    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
     let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let env: BTreeMap<String, String> = run
         .param("env")

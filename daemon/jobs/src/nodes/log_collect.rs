@@ -9,7 +9,7 @@ use crate::nodes::journalctl::{
 use crate::nodes::systemctl;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
             Returns `{node: {lines, truncated}}` with at most the newest 5,000 lines. Above \
             64 KiB, the lines in the middle are left out, and a warning says where to find \
             them. The job is always recorded in the history.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: &[
             Param::mandatory(
                 "services",
@@ -119,7 +119,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
     let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
         let request = systemctl::builtin_command_request(&run, format!("log-n{node}"), node, &[]);

@@ -5,7 +5,7 @@ use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: [{unit, load, active, sub, description}]}` with every \
             service that systemd has loaded, whether or not it is running. If a list is too \
             long for a record, its middle is left out and the job gives a warning.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: &[
             Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
@@ -36,7 +36,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_list(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
     let each = |node: u32| {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _

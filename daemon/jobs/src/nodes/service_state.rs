@@ -5,7 +5,7 @@ use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, since, \
             restarts}}` as systemd reports it. If a node does not know the service, the job \
             fails, and the output still has the states from the other nodes.",
-        execution: ExecutionMode::Long,
+        execution: JobExecutionMode::Long,
         params: systemctl::PARAMS,
         examples: &[
             r#"{"service": "sshd"}"#,
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_state(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
     let service = run.str_param("service").and_then(systemctl::parse_unit_name).unwrap_or_default();
     let each = |node: u32| {
         let run = run.clone();

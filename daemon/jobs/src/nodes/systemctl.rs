@@ -109,7 +109,10 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
 pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     let service =
         params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
-    match params.get("nodes").and_then(|wanted| node_selector::resolve_node_subset(state, wanted)) {
+    match params
+        .get("nodes")
+        .and_then(|wanted| node_selector::resolve_nodes_unless_all(state, wanted))
+    {
         Some(nodes) => {
             nodes.iter().map(|node| JobPathLock::for_service(&service, Some(*node))).collect()
         }
@@ -131,9 +134,9 @@ pub(crate) fn builtin_command_request(
 
 /// Starts, stops or restarts the service on each node, and reports its resulting state.
 pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Value, JobError> {
-    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
     let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
-    check_nodes_locked(&run, &service, &nodes)?;
+    check_service_locked_on_nodes(&run, &service, &nodes)?;
     let each = |node: u32| {
         let run = run.clone();
         let service = service.clone();
@@ -145,8 +148,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
 /// Declines a job with a deferred start if its node selector now matches a node on which the job
 /// has not locked the service. The locks were computed at submission, and node labels may have
 /// changed since.
-fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
-    let state = run.world().latest_state();
+fn check_service_locked_on_nodes(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
+    let state = run.environment().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
     let has = |node| {
         deferred.is_none_or(|job| job.locks.contains(&JobPathLock::for_service(service, node)))

@@ -1,6 +1,6 @@
 //! `plugin_add`: installs an archive from the bucket `plugins`, or replaces an older version.
 
-use super::plugin_list_and_info::{self, schedules_using_jobs, system_users_by_node};
+use super::plugin_list_and_info::{self, plugin_os_user_by_node, schedules_using_jobs};
 use crate::app_section_writes::refuse_sealed_secret_key;
 use crate::plugin_declarations::warn_if_plugin_feeds_template;
 use crate::{Job, JobError, Run};
@@ -10,7 +10,7 @@ use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::plugins::{self, PluginEntry, SECTION};
+use tiebeam_core::plugins::{self, InstalledPlugin, SECTION};
 use tiebeam_proto::plugin::PluginManifest;
 use tiebeam_proto::{Kind, RpcError};
 
@@ -71,7 +71,7 @@ async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
     for schedule in schedules_using_jobs(run, is_dropped) {
         run.warn(format!("the schedule {schedule} will fail, because this version lacks its job"));
     }
-    for (node, user) in system_users_by_node(run, &manifest.name).await {
+    for (node, user) in plugin_os_user_by_node(run, &manifest.name).await {
         if let Err(why) = user {
             run.warn(format!("node {node} will not run it: {why}"));
         }
@@ -80,12 +80,12 @@ async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
 
 async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let (file, archive) = find_archive(&run.state(), run.params())?;
-    let manifest = run.world().files().read_plugin_manifest(archive).await?;
+    let manifest = run.environment().files().read_plugin_manifest(archive).await?;
     warn_of_install_problems(&run, &manifest).await;
     let PluginManifest { name, version, jobs, .. } = manifest;
     let output = json!({"name": name, "version": version, "jobs": Vec::from_iter(jobs.keys())});
     let FileDigestAndSize { sha256, bytes } = archive;
-    let entry = json!(PluginEntry { version, file: file.to_owned(), sha256, bytes, jobs });
+    let entry = json!(InstalledPlugin { version, file: file.to_owned(), sha256, bytes, jobs });
     refuse_sealed_secret_key(&entry)?;
     run.set_config(&path(&[SECTION, &name]), entry)?;
     Ok(output)

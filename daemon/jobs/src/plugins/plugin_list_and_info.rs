@@ -5,7 +5,7 @@ use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::plugins::{self, PluginEntry};
+use tiebeam_core::plugins::{self, InstalledPlugin};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
@@ -49,7 +49,10 @@ pub(super) fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
-pub(super) fn installed_plugin(state: &State, params: &Params) -> Result<PluginEntry, RpcError> {
+pub(super) fn installed_plugin(
+    state: &State,
+    params: &Params,
+) -> Result<InstalledPlugin, RpcError> {
     let name = name_param(params);
     plugins::plugin_entry(&state.config, name).ok_or_else(|| {
         let known = plugins::plugin_names(&state.config);
@@ -71,12 +74,13 @@ pub(super) fn schedules_using_jobs(run: &Run, is_meant: impl Fn(&str) -> bool) -
 
 /// Returns for each node the OS user that would run the plug-in, or the reason why the node cannot
 /// run it.
-pub(super) async fn system_users_by_node(
+pub(super) async fn plugin_os_user_by_node(
     run: &Run,
     plugin: &str,
 ) -> Vec<(u32, Result<String, String>)> {
     let nodes = Vec::from_iter(run.state().members.keys().copied());
-    let ask = |node: &u32| run.world().files().query_plugin_system_user(*node, plugin.to_owned());
+    let ask =
+        |node: &u32| run.environment().files().query_plugin_system_user(*node, plugin.to_owned());
     let answers = join_all(nodes.iter().map(ask)).await;
     nodes.into_iter().zip(answers).collect()
 }
@@ -90,6 +94,6 @@ async fn plugin_info(run: Run) -> Result<Value, JobError> {
     };
     info["name"] = json!(name);
     info["nodes"] =
-        Map::from_iter(system_users_by_node(&run, name).await.into_iter().map(describe)).into();
+        Map::from_iter(plugin_os_user_by_node(&run, name).await.into_iter().map(describe)).into();
     Ok(info)
 }

@@ -75,7 +75,7 @@ fn parse_scheduled_job(
         return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
     }
     let given = params.get("params").and_then(Value::as_object).cloned().unwrap_or_default();
-    let checked = check_params(&job.declaration, &given).map_err(attribute_error_to_params)?;
+    let checked = check_params(&job.declaration, &given).map_err(wrap_as_params_field_error)?;
     if json!(checked).to_string().len() > PARAMS_BYTES_MAX {
         return Err(RpcError::invalid("params", "a schedule holds 4 KiB of parameters at most"));
     }
@@ -84,7 +84,7 @@ fn parse_scheduled_job(
 
 /// Rewrites a validation error of the scheduled job so that it names `params`, the parameter of
 /// `schedule_add` that holds that job's parameters.
-fn attribute_error_to_params(error: RpcError) -> RpcError {
+fn wrap_as_params_field_error(error: RpcError) -> RpcError {
     RpcError { message: format!("`params`: {}", error.message), ..error.field("params") }
 }
 
@@ -111,7 +111,7 @@ fn check_caller_may_run(
             .field("job")
             .hint("you can schedule only what you may run")
     })?;
-    (job.state_check)(state, caller, &params).map_err(attribute_error_to_params)
+    (job.state_check)(state, caller, &params).map_err(wrap_as_params_field_error)
 }
 
 /// Creates or replaces the schedule `name`, and returns its first due time. Declines the job if the

@@ -10,7 +10,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config::{self, DataVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION};
 use tiebeam_databases::size_units::format_size;
-use tiebeam_databases::volume_node_requests::{DatabaseNodeInspection, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{DatabaseNodeResources, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
@@ -169,7 +169,12 @@ fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {
     let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
     // Reserve the name `run`, because each disk has a directory of that name for the databases'
     // Unix sockets.
-    data_volumes::check_new_name("name", name, &["run"], database_config::volumes(state).keys())
+    data_volumes::check_volume_or_database_name(
+        "name",
+        name,
+        &["run"],
+        database_config::volumes(state).keys(),
+    )
 }
 
 fn describe_volume(run: &Run, name: &str, volume: &DataVolumeConfig) -> Value {
@@ -197,7 +202,7 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     let name = run.str_param("name").unwrap_or_default();
     let disk = run.str_param("disk").unwrap_or_default();
     let requester = VolumeOperationClient { run: &run, disk, volume: name };
-    let volume = run.memoize_across_reruns("volume", check_and_build_volume(&requester)).await?;
+    let volume = run.memoize_across_reruns("volume", plan_new_volume_config(&requester)).await?;
     data_volumes::warn_about_ignored_params(&run, CREATE.declaration.params);
     if volume.redundancy == 1 && volume.nodes.len() > 1 {
         run.warn("with redundancy 1, standbys are asynchronous and there is no automatic failover");
@@ -208,11 +213,11 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     for node in &volume.nodes {
         requester.run_command("create", *node, VolumeOperation::CreateVolume).await?;
     }
-    run.run_required_child(build_volume_set_job(name, Some(&volume))).await?;
+    run.run_child_job_or_decline(build_volume_set_job(name, Some(&volume))).await?;
     Ok(json!(volume.id))
 }
 
-async fn check_and_build_volume(
+async fn plan_new_volume_config(
     requester: &VolumeOperationClient<'_>,
 ) -> Result<DataVolumeConfig, JobError> {
     let run = requester.run;
@@ -229,7 +234,7 @@ async fn check_and_build_volume(
     }
     for node in &nodes {
         let inspect = VolumeOperation::Inspect { ports: Vec::new() };
-        let found: DatabaseNodeInspection = requester.query(*node, inspect).await?;
+        let found: DatabaseNodeResources = requester.query(*node, inspect).await?;
         if found.free_bytes < size {
             let why = format!(
                 "`size` is {}, and the disk {} has {} free: lower it, or free some space",
@@ -251,7 +256,7 @@ async fn check_and_build_volume(
     })
 }
 
-fn decline_if_used(state: &State, name: &str) -> Result<(), JobError> {
+fn decline_if_volume_has_database(state: &State, name: &str) -> Result<(), JobError> {
     let mut databases = database_config::databases(state).into_values();
     match databases.find(|database| database.config.volume == name) {
         Some(database) => Err(JobError::Declined(format!(
@@ -265,7 +270,7 @@ fn decline_if_used(state: &State, name: &str) -> Result<(), JobError> {
 async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let (name, volume) = data_volumes::find_volume(&state, run.params(), FIELDS)?;
-    decline_if_used(&state, &name)?;
+    decline_if_volume_has_database(&state, &name)?;
     let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &name };
     let with_directory = async {
         let mut nodes = Vec::new();
@@ -273,8 +278,8 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
         // that the volume's config does not list.
         for node in state.members.keys() {
             let inspect = VolumeOperation::Inspect { ports: Vec::new() };
-            let found = requester.query::<DatabaseNodeInspection>(*node, inspect).await;
-            let Ok(DatabaseNodeInspection { entries: Some(entries), directory, .. }) = found else {
+            let found = requester.query::<DatabaseNodeResources>(*node, inspect).await;
+            let Ok(DatabaseNodeResources { entries: Some(entries), directory, .. }) = found else {
                 continue;
             };
             if let Some(entry) = entries.first() {
@@ -287,7 +292,7 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
         Ok(nodes)
     };
     let nodes: Vec<u32> = run.memoize_across_reruns("nodes", with_directory).await?;
-    run.run_required_child(build_volume_set_job(&name, None)).await?;
+    run.run_child_job_or_decline(build_volume_set_job(&name, None)).await?;
     for node in &nodes {
         requester.run_command("remove", *node, VolumeOperation::RemoveVolume).await?;
     }
@@ -304,7 +309,7 @@ async fn st_volume_set(run: Run) -> Result<Value, JobError> {
     match run.param("entry") {
         Some(entry) => run.set_config(&at, entry.clone())?,
         None => {
-            decline_if_used(&run.state(), name)?;
+            decline_if_volume_has_database(&run.state(), name)?;
             run.remove_config(&at)?;
         }
     }

@@ -175,7 +175,7 @@ async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
     if !backup_stores::can_hold_backups(&volume) {
         return Err(JobError::failed("only a directory or a URL with https can be checked"));
     }
-    let node = backup_stores::node_with_pgbackrest(&run);
+    let node = backup_stores::choose_pgbackrest_node(&run);
     match backup_stores::list_stored_backups(&run, node, &name, None).await? {
         Ok(_) => Ok(json!(["Online"])),
         Err(why) => {

@@ -12,12 +12,12 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::device_action::DeviceCommandFlags;
+use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::templates::{SCOPE_KEY, SECTION, Template, TemplateRolloutScope, rollout_lock};
-use tiebeam_proto::rollout::{RolloutReport, RolloutStep};
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 use tiebeam_proto::{Outcome, RpcError};
 
 const PREPARE_TIMEOUT_S: u64 = 30;
@@ -97,17 +97,17 @@ struct TemplateStepFailure {
 async fn run_step(
     run: &Run,
     node: u32,
-    step: RolloutStep,
+    step: TemplateRolloutStep,
     label: &str,
-) -> Result<RolloutReport, TemplateStepFailure> {
+) -> Result<TemplateRolloutStepResult, TemplateStepFailure> {
     let key = format!("{label}-n{node}");
     let name = name_param(run.params()).to_owned();
     let request = CommandRequest {
         key: key.clone(),
         node,
         timeout_s: match step {
-            RolloutStep::Install => INSTALL_TIMEOUT_S,
-            RolloutStep::Restore => RESTORE_TIMEOUT_S,
+            TemplateRolloutStep::Install => INSTALL_TIMEOUT_S,
+            TemplateRolloutStep::Restore => RESTORE_TIMEOUT_S,
             _ => PREPARE_TIMEOUT_S,
         },
         template: Some(Box::new(TemplateRolloutStepRequest {
@@ -115,7 +115,10 @@ async fn run_step(
             step,
             force: run.bool_param("force", false),
         })),
-        terms: DeviceCommandFlags { restores: step == RolloutStep::Restore, ..Default::default() },
+        terms: DeviceCommandStopAndPermitFlags {
+            restores: step == TemplateRolloutStep::Restore,
+            ..Default::default()
+        },
         ..CommandRequest::default()
     };
     let ended = run.run_command(request).await;
@@ -129,8 +132,8 @@ async fn run_step(
         });
     };
     let written =
-        run.world().command_program_result(&key).await.ok().and_then(|result| result.output);
-    let report = written.and_then(|output| RolloutReport::deserialize(output).ok());
+        run.environment().command_program_result(&key).await.ok().and_then(|result| result.output);
+    let report = written.and_then(|output| TemplateRolloutStepResult::deserialize(output).ok());
     if outcome == Outcome::Ok {
         return Ok(report.unwrap_or_default());
     }
@@ -149,9 +152,9 @@ async fn run_step(
 async fn run_step_with_retry(
     run: &Run,
     node: u32,
-    step: RolloutStep,
+    step: TemplateRolloutStep,
     label: &str,
-) -> Result<RolloutReport, TemplateStepFailure> {
+) -> Result<TemplateRolloutStepResult, TemplateStepFailure> {
     match run_step(run, node, step, label).await {
         Err(failure)
             if failure.is_interrupted
@@ -180,7 +183,7 @@ impl TemplateRolloutResults {
         self.by_node.insert(node.to_string(), json!({"result": result}));
     }
 
-    fn record_node_report(&mut self, node: u32, report: &RolloutReport) {
+    fn record_node_report(&mut self, node: u32, report: &TemplateRolloutStepResult) {
         self.set_node_result(node, if report.is_changed { "changed" } else { "unchanged" });
     }
 
@@ -231,13 +234,13 @@ async fn choose_rollout_nodes(
 
 /// Renders the template on each node without changing its files, and returns the nodes that need
 /// the install step.
-async fn prerender_on_nodes(
+async fn dry_render_on_nodes(
     run: &Run,
     nodes: &[u32],
     results: &mut TemplateRolloutResults,
 ) -> Vec<u32> {
     let is_dry_run = run.is_action_dry_run();
-    let step = if is_dry_run { RolloutStep::Diff } else { RolloutStep::Prepare };
+    let step = if is_dry_run { TemplateRolloutStep::Diff } else { TemplateRolloutStep::Prepare };
     let ends = join_all(nodes.iter().map(|node| run_step(run, *node, step, "prepare"))).await;
     let mut pending = Vec::new();
     for (node, ended) in nodes.iter().copied().zip(ends) {
@@ -257,7 +260,8 @@ async fn prerender_on_nodes(
 async fn restore_old_files(run: &Run, changed: &[u32], results: &mut TemplateRolloutResults) {
     let interrupted = results.failures.iter().filter(|(_, it)| it.is_interrupted && it.has_record);
     let nodes = Vec::from_iter(changed.iter().copied().chain(interrupted.map(|(node, _)| *node)));
-    let restore = |node: &u32| run_step_with_retry(run, *node, RolloutStep::Restore, "restore");
+    let restore =
+        |node: &u32| run_step_with_retry(run, *node, TemplateRolloutStep::Restore, "restore");
     for (node, ended) in nodes.iter().copied().zip(join_all(nodes.iter().map(restore)).await) {
         match ended {
             Ok(_) if changed.contains(&node) => results.set_node_result(node, "restored"),
@@ -279,19 +283,18 @@ async fn template_apply(run: Run) -> Result<Value, JobError> {
         .iter()
         .chain(&scope.left_out)
         .for_each(|node| results.set_node_result(*node, "not_run"));
-    let pending = prerender_on_nodes(&run, &scope.nodes, &mut results).await;
+    let pending = dry_render_on_nodes(&run, &scope.nodes, &mut results).await;
     if !results.failures.is_empty() {
         return results.into_job_result();
     }
     let mut changed = Vec::new();
     for batch in pending.chunks(template.batch.max(1)) {
         run.report_progress(changed.len(), pending.len(), &format_nodes(batch));
-        let ends = join_all(
-            batch
-                .iter()
-                .map(|node| run_step_with_retry(&run, *node, RolloutStep::Install, "install")),
-        )
-        .await;
+        let ends =
+            join_all(batch.iter().map(|node| {
+                run_step_with_retry(&run, *node, TemplateRolloutStep::Install, "install")
+            }))
+            .await;
         for (node, ended) in batch.iter().copied().zip(ends) {
             match ended {
                 Err(failure) => results.record_node_failure(node, failure),

@@ -1,7 +1,7 @@
 //! A test cluster with three nodes and a history. It runs a job through admission and planning, and
 //! applies it as one log entry.
 
-use super::world::FakeWorld;
+use super::environment::FakeJobEnvironment;
 use crate::{Job, Run, declared_rights, find_job};
 use serde_json::{Value, json};
 use std::pin::pin;
@@ -10,7 +10,8 @@ use std::task::{Context, Poll, Waker};
 use tiebeam_core::initial_state::InitialClusterParams;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
+    Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
+    SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigPath, ConfigTree, State};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
@@ -18,7 +19,7 @@ use tiebeam_proto::{Outcome, RpcError, time::Time};
 
 pub(super) struct Cluster {
     pub state: State,
-    pub world: Arc<FakeWorld>,
+    pub environment: Arc<FakeJobEnvironment>,
 }
 
 /// The result of an applied job.
@@ -73,8 +74,8 @@ pub(super) fn child_record(id: &str, outcome: Outcome) -> JobRecord {
     .unwrap()
 }
 
-/// Polls a future to completion without a runtime. The fake world responds immediately, so a job
-/// function never has to wait.
+/// Polls a future to completion without a runtime. The fake environment responds immediately, so a
+/// job function never has to wait.
 pub(super) fn run_now<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let mut context = Context::from_waker(Waker::noop());
@@ -83,7 +84,7 @@ pub(super) fn run_now<T>(future: impl Future<Output = T>) -> T {
             return value;
         }
     }
-    panic!("the job waits for something that the world does not do");
+    panic!("the job waits for something that the environment does not do");
 }
 
 impl Cluster {
@@ -106,7 +107,7 @@ impl Cluster {
                 "affinity": 1, "added": genesis.wall});
             state.config = state.config.set(&State::node_path(id), &entry, 1).unwrap();
         }
-        let cluster = Cluster { state, world: Arc::new(FakeWorld::default()) };
+        let cluster = Cluster { state, environment: Arc::new(FakeJobEnvironment::default()) };
         cluster.store_revision(None);
         cluster
     }
@@ -131,15 +132,21 @@ impl Cluster {
     fn store_revision(&self, record: Option<Arc<JobRecord>>) {
         let shown = self.state.config.root().to_redacted_value();
         let tree = ConfigTree::new().set(&ConfigPath::root(), &shown, self.state.revision).unwrap();
-        self.world.history.lock().unwrap().insert(self.state.revision, (record, tree));
+        self.environment.history.lock().unwrap().insert(self.state.revision, (record, tree));
     }
 
     /// Runs only the job function, without applying its plan. Panics if the parameters are invalid.
-    pub fn plan(&self, user: &str, job: &Job, params: Value, dry_run: bool) -> JobPlan {
+    pub fn plan(
+        &self,
+        user: &str,
+        job: &Job,
+        params: Value,
+        dry_run: bool,
+    ) -> JobReadsWritesAndOutput {
         let params = check_params(&job.declaration, params.as_object().unwrap()).unwrap();
         let state = Arc::new(self.state.clone());
-        *self.world.newest.lock().unwrap() = state.clone();
-        let run = Run::new(user.to_owned(), params, state, self.world.clone());
+        *self.environment.newest.lock().unwrap() = state.clone();
+        let run = Run::new(user.to_owned(), params, state, self.environment.clone());
         let result = run_now((job.run)(run.clone()));
         run.into_plan(result, dry_run)
     }

@@ -17,7 +17,7 @@ fn argv() -> Value {
 fn command_keys(cluster: &mut Cluster, nodes: Value) -> Vec<String> {
     let params = json!({"argv": argv(), "nodes": nodes});
     cluster.exec("root", "command_run", params).assert_ok();
-    cluster.world.take_request_keys()
+    cluster.environment.take_request_keys()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn nodes_are_chosen_by_id_name_label_or_all() {
     let params = json!({"argv": argv(), "nodes": "rack=a"});
     let ended = cluster.exec("root", "command_run", params).assert_ok();
     assert!(ended.warnings[0].contains("node 12 is suspended"), "{:?}", ended.warnings);
-    assert_eq!(cluster.world.take_request_keys(), ["run-n11"]);
+    assert_eq!(cluster.environment.take_request_keys(), ["run-n11"]);
     let only = json!({"argv": argv(), "nodes": 12});
     cluster.exec("root", "command_run", only).assert_outcome(Failed, "suspended");
     let states = cluster.exec("root", "node_state", json!({})).assert_ok().output;
@@ -93,7 +93,7 @@ fn an_invalid_command_is_rejected_at_admission() {
 #[test]
 fn one_failed_node_fails_the_job_and_all_results_are_reported() {
     let mut cluster = Cluster::new();
-    cluster.world.script("run-n12", Ok(command_record("run-n12", 12, "failed", "no\n")));
+    cluster.environment.script("run-n12", Ok(command_record("run-n12", 12, "failed", "no\n")));
     let run = json!({"argv": argv()});
     let ended = cluster.exec("root", "command_run", run.clone());
     let ended =
@@ -104,7 +104,7 @@ fn one_failed_node_fails_the_job_and_all_results_are_reported() {
     );
     assert_eq!(ended.output["12"]["output"], "no\n");
     let lost = JobError::Indeterminate("the node is gone".to_owned());
-    cluster.world.script("run-n13", Err(lost));
+    cluster.environment.script("run-n13", Err(lost));
     let ended = cluster.exec("root", "command_run", run);
     let ended =
         ended.assert_outcome(Indeterminate, "node 12: exit status 3; node 13: the node is gone");
@@ -114,7 +114,7 @@ fn one_failed_node_fails_the_job_and_all_results_are_reported() {
 #[test]
 fn batches_stop_after_failures() {
     let failing = |cluster: &Cluster| {
-        cluster.world.script("run-n11", Ok(command_record("run-n11", 11, "failed", "")));
+        cluster.environment.script("run-n11", Ok(command_record("run-n11", 11, "failed", "")));
     };
     for (batch, stop, asked) in [
         (json!(1), 1, vec!["run-n11"]),
@@ -127,17 +127,19 @@ fn batches_stop_after_failures() {
         failing(&cluster);
         let params = json!({"argv": argv(), "batch": batch, "stop_after_failures": stop});
         let ended = cluster.exec("root", "command_run", params).assert_outcome(Failed, "node 11");
-        assert_eq!(cluster.world.take_request_keys(), asked, "{batch} {stop}");
+        assert_eq!(cluster.environment.take_request_keys(), asked, "{batch} {stop}");
         assert_eq!(ended.output.as_object().unwrap().len(), 3);
         let not_run = asked.len() < 3;
         assert_eq!(ended.text.contains("not run on"), not_run, "{}", ended.text);
         assert_eq!(ended.output["13"]["result"] == "not_run", not_run);
     }
     let mut cluster = Cluster::new();
-    cluster.world.script("run-n11", Err(JobError::Cancelled("cancelled by admin".to_owned())));
+    cluster
+        .environment
+        .script("run-n11", Err(JobError::Cancelled("cancelled by admin".to_owned())));
     let params = json!({"argv": argv(), "batch": 1});
     cluster.exec("root", "command_run", params).assert_outcome(Cancelled, "cancelled by admin");
-    assert_eq!(cluster.world.take_request_keys(), ["run-n11"]);
+    assert_eq!(cluster.environment.take_request_keys(), ["run-n11"]);
 }
 
 #[test]
@@ -151,12 +153,14 @@ fn a_restart_honours_batch_and_stop_after_failures() {
         (json!({"batch": "50%", "stop_after_failures": 1}), &all[..2]),
     ] {
         let mut cluster = Cluster::new();
-        cluster.world.script("restart-n11", Ok(command_record("restart-n11", 11, "failed", "no")));
+        cluster
+            .environment
+            .script("restart-n11", Ok(command_record("restart-n11", 11, "failed", "no")));
         let mut params = json!({"service": "web"});
         params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let ended =
             cluster.exec("root", "service_restart", params).assert_outcome(Failed, "node 11");
-        let mut asked = cluster.world.take_request_keys();
+        let mut asked = cluster.environment.take_request_keys();
         asked.retain(|key| key.starts_with("restart-"));
         assert_eq!(asked, restarted, "{more}");
         let left = ended.output.as_object().unwrap().values();
@@ -180,8 +184,10 @@ fn every_job_on_nodes_takes_batches() {
         (one["batch"], one["stop_after_failures"]) = (json!(1), json!(1));
         let ended = cluster.exec("root", job, one.clone()).assert_ok();
         assert_eq!(ended.output.as_object().unwrap().len(), 3, "{job}: {}", ended.output);
-        let first = cluster.world.take_request_keys()[0].clone();
-        cluster.world.script(&first, Err(JobError::Indeterminate("the node is gone".to_owned())));
+        let first = cluster.environment.take_request_keys()[0].clone();
+        cluster
+            .environment
+            .script(&first, Err(JobError::Indeterminate("the node is gone".to_owned())));
         let ended = cluster.exec("root", job, one).assert_outcome(Indeterminate, "not run on");
         assert_eq!(ended.output["13"]["result"], "not_run", "{job}");
         for (key, value) in [("batch", json!("0%")), ("stop_after_failures", json!(0))] {
@@ -198,41 +204,43 @@ fn service_start_reports_the_state_of_the_unit() {
     let params = json!({"service": "web", "nodes": 11});
     let ended = cluster.exec("root", "service_start", params.clone()).assert_ok();
     assert_eq!(ended.output["11"]["active"], "active");
-    let asked = cluster.world.take_requests();
+    let asked = cluster.environment.take_requests();
     assert_eq!(asked[0].argv, ["systemctl", "start", "--", "web.service"]);
     assert!(asked.iter().all(|request| request.own && request.timeout_s == 60));
 
     let unknown = "Id=web.service\nLoadState=not-found\nActiveState=inactive\n";
-    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "failed", "not found")));
-    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", unknown)));
+    cluster
+        .environment
+        .script("start-n11", Ok(command_record("start-n11", 11, "failed", "not found")));
+    cluster.environment.script("state-n11", Ok(command_record("state-n11", 11, "ok", unknown)));
     let ended = cluster.exec("root", "service_start", params.clone());
     ended.assert_outcome(Failed, "there is no service web.service");
     // Discard the previous job's commands.
-    cluster.world.take_requests();
+    cluster.environment.take_requests();
     let ended = cluster.exec("root", "service_state", params.clone());
     ended.assert_outcome(Failed, "there is no service web.service");
-    cluster.world.take_requests();
+    cluster.environment.take_requests();
 
     let message = "Failed to start web.service: Access denied\nSee the logs.\n";
     let off = "Id=web.service\nLoadState=loaded\nActiveState=inactive\n";
-    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "failed", message)));
-    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", off)));
+    cluster.environment.script("start-n11", Ok(command_record("start-n11", 11, "failed", message)));
+    cluster.environment.script("state-n11", Ok(command_record("state-n11", 11, "ok", off)));
     let ended = cluster.exec("root", "service_start", params.clone());
     let ended =
         ended.assert_outcome(Failed, "exit status 3: Failed to start web.service: Access denied");
     assert_eq!(ended.output["11"]["output"], message);
 
     let dead = "Id=web.service\nLoadState=loaded\nActiveState=failed\nExecMainStatus=1\n";
-    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "ok", "")));
-    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", dead)));
+    cluster.environment.script("start-n11", Ok(command_record("start-n11", 11, "ok", "")));
+    cluster.environment.script("state-n11", Ok(command_record("state-n11", 11, "ok", dead)));
     let ended = cluster.exec("root", "service_start", params.clone());
     let ended = ended.assert_outcome(Failed, "failed after it began");
     assert_eq!(ended.output["11"]["exit_status"], 1);
-    cluster.world.take_requests();
+    cluster.environment.take_requests();
     cluster.exec("root", "service_stop", params).assert_ok();
     let bad = cluster.admission_error("service_stop", json!({"service": "--force"}));
     assert_eq!(bad.field.as_deref(), Some("service"));
-    cluster.world.take_requests();
+    cluster.environment.take_requests();
     let listed = cluster.exec("root", "service_list", json!({"nodes": [12]})).assert_ok().output;
     assert_eq!(listed["12"][0]["description"], "The service x");
 }
@@ -243,7 +251,7 @@ fn a_service_in_a_restart_loop_counts_as_failed() {
     for state in ["failed\nSubState=failed\n", "activating\nSubState=auto-restart\n"] {
         let mut cluster = Cluster::new();
         let after = command_record("state-n11", 11, "ok", &format!("{unit}{state}"));
-        cluster.world.script("state-n11", Ok(after));
+        cluster.environment.script("state-n11", Ok(after));
         let params = json!({"service": "web", "batch": 1, "stop_after_failures": 1});
         let ended = cluster.exec("root", "service_restart", params);
         let ended = ended.assert_outcome(Failed, "node 11: web.service failed after it began");
@@ -270,8 +278,8 @@ fn a_service_has_started_if_it_is_still_up_after_a_while() {
     ] {
         for job in ["service_start", "service_restart"] {
             let mut cluster = Cluster::new();
-            cluster.world.script("state-n11", systemctl_show("state-n11", up));
-            cluster.world.script("settled-n11", systemctl_show("settled-n11", then));
+            cluster.environment.script("state-n11", systemctl_show("state-n11", up));
+            cluster.environment.script("settled-n11", systemctl_show("settled-n11", then));
             let params = json!({"service": "web", "settle_s": settle_s, "batch": 1,
                                 "stop_after_failures": 1});
             let params = params.as_object().unwrap().clone();
@@ -287,10 +295,10 @@ fn a_service_has_started_if_it_is_still_up_after_a_while() {
     }
     let mut cluster = Cluster::new();
     let done = "ActiveState=inactive\nSubState=dead\nExecMainStatus=0";
-    cluster.world.script("state-n11", systemctl_show("state-n11", done));
+    cluster.environment.script("state-n11", systemctl_show("state-n11", done));
     cluster.exec("root", "service_start", json!({"service": "web", "nodes": 11})).assert_ok();
     assert_eq!(
-        cluster.world.take_request_keys(),
+        cluster.environment.take_request_keys(),
         ["start-n11", "state-n11"],
         "a oneshot has ended"
     );
@@ -304,11 +312,11 @@ fn a_unit_without_its_file_is_shown_and_stopped() {
     };
     let params = json!({"service": "web", "nodes": 11});
     let mut cluster = Cluster::new();
-    cluster.world.script("state-n11", gone("active"));
+    cluster.environment.script("state-n11", gone("active"));
     let state = cluster.exec("root", "service_state", params.clone()).assert_ok().output;
     assert_eq!(state["11"]["active"], "active");
-    cluster.world.take_requests();
-    cluster.world.script("state-n11", gone("inactive"));
+    cluster.environment.take_requests();
+    cluster.environment.script("state-n11", gone("inactive"));
     cluster.exec("root", "service_stop", params).assert_ok();
 }
 
@@ -335,11 +343,11 @@ fn leftover_processes_are_reported_as_a_warning() {
     let remark = "1 processes outlived the program and were killed: httpd (process 7)";
     let left =
         CommandRecord { evidence: Some(remark.into()), ..command_record("run-n11", 11, "ok", "") };
-    cluster.world.script("run-n11", Ok(left));
+    cluster.environment.script("run-n11", Ok(left));
     let run = json!({"argv": argv(), "nodes": 11, "leave": true});
     let ended = cluster.exec("root", "command_run", run.clone()).assert_ok();
     assert_eq!(ended.warnings, [format!("node 11: {remark}")]);
-    assert!(cluster.world.take_requests()[0].leave);
+    assert!(cluster.environment.take_requests()[0].leave);
     cluster.state.feature_level = 1;
     cluster.exec("root", "command_run", run).assert_outcome(Declined, "once every node");
 }
@@ -348,15 +356,15 @@ fn leftover_processes_are_reported_as_a_warning() {
 fn an_offline_node_fails_the_job_without_blocking_later_batches() {
     let mut cluster = Cluster::new();
     let away = JobError::NotRun("was offline, and nothing was begun there".to_owned());
-    cluster.world.script("run-n11", Err(away));
+    cluster.environment.script("run-n11", Err(away));
     let run = json!({"argv": argv(), "batch": 1});
     let ended =
         cluster.exec("root", "command_run", run.clone()).assert_outcome(Failed, "was offline");
     assert_eq!(ended.output["11"]["result"], "not_run");
     assert_eq!(ended.output["13"]["result"], "ok");
     let silent = JobError::Silent("went offline".to_owned());
-    cluster.world.script("run-n11", Err(silent));
-    cluster.world.take_requests();
+    cluster.environment.script("run-n11", Err(silent));
+    cluster.environment.take_requests();
     let ended =
         cluster.exec("root", "command_run", run).assert_outcome(Indeterminate, "went offline");
     assert_eq!(ended.output["13"]["result"], "ok");
@@ -381,7 +389,7 @@ fn journalctl_arguments_are_validated() {
         "--identifier=web",
         "--unit=web.service",
     ];
-    assert_eq!(cluster.world.take_requests()[0].argv, expected);
+    assert_eq!(cluster.environment.take_requests()[0].argv, expected);
     for (key, value) in [
         ("services", json!(["--root=/"])),
         ("services", json!([])),

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::{sealed_ciphertext, sealed_digest};
+use tiebeam_core::config_tree::{sealed_ciphertext, sealed_secret_digest};
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_proto::Outcome::{Conflict, Declined, Failed, Timeout};
 
@@ -34,7 +34,7 @@ fn a_secret_is_sealed_concealed_and_preserved_by_other_writes() {
     assert!(sealed_ciphertext(&first).is_some());
     assert!(!serde_json::to_string(&cluster.state).unwrap().contains("canary"));
     let shown = cluster.exec("admin", "config_get", json!({"path": "app/web"})).assert_ok().output;
-    assert_eq!(shown["db"]["password"], json!({"secret": sealed_digest(&first).unwrap()}));
+    assert_eq!(shown["db"]["password"], json!({"secret": sealed_secret_digest(&first).unwrap()}));
 
     for (value, marked) in [(json!({"db": {"password": "x"}}), true), (json!({"port": 2}), false)] {
         for job in ["config_set", "config_merge"] {
@@ -291,7 +291,7 @@ fn config_wait_lists_the_nodes_that_have_not_published() {
     let params = json!({"revision": 1, "nodes": ["all"]});
     let all = cluster.exec("root", "config_wait", params.clone()).assert_ok().output;
     assert_eq!(all, json!({"published": [11, 12, 13], "pending": []}));
-    cluster.world.silent.lock().unwrap().push(12);
+    cluster.environment.silent.lock().unwrap().push(12);
     let ended = cluster.exec("root", "config_wait", params).assert_outcome(Timeout, "by node 12");
     assert_eq!(ended.output["pending"], json!([12]));
 }

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action, feature_level, fixture};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
@@ -95,13 +95,13 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
 fn power_report(power: &str) -> DeviceCheckReport {
     if power == "silent" {
         return DeviceCheckReport::with_all_checks_failed(
-            &[DeviceCheck::Power],
+            &[DeviceCheckKind::Power],
             &DeviceCheckFailureKind::Silent.into_failure("no answer"),
         );
     }
     let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
     DeviceCheckReport {
-        cells: [(DeviceCheck::Power, Ok(power.into()))].into(),
+        cells: [(DeviceCheckKind::Power, Ok(power.into()))].into(),
         systems,
         ..DeviceCheckReport::default()
     }
@@ -131,14 +131,19 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
             deadline_us: u64::MAX,
             ..job
         };
-        *cluster.world.own_job.lock().unwrap() = Some(job.into());
-        *cluster.world.newest.lock().unwrap() = cluster.state.clone().into();
-        *cluster.world.findings.lock().unwrap() = readings.split(' ').map(power_report).collect();
-        (1..=5).for_each(|nth| cluster.world.script(&format!("power-{nth}"), request.clone()));
+        *cluster.environment.own_job.lock().unwrap() = Some(job.into());
+        *cluster.environment.newest.lock().unwrap() = cluster.state.clone().into();
+        *cluster.environment.findings.lock().unwrap() =
+            readings.split(' ').map(power_report).collect();
+        (1..=5)
+            .for_each(|nth| cluster.environment.script(&format!("power-{nth}"), request.clone()));
         let job = crate::find_job("device_power").unwrap();
         let off = json!({"devices": "d1", "to": "off"});
         let run = || {
-            (cluster.plan("root", job, off.clone(), false).outcome, cluster.world.take_requests())
+            (
+                cluster.plan("root", job, off.clone(), false).outcome,
+                cluster.environment.take_requests(),
+            )
         };
         let first = run();
         assert_eq!((first.0, first.1.len()), (outcome, sent), "{readings}");

@@ -5,7 +5,7 @@ use crate::{NODE_JOIN, find_job};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::Outcome::{self, Declined, Failed, Ok as Well, Timeout};
 
@@ -22,7 +22,7 @@ fn three_voters() -> Cluster {
         };
         cluster.state.members.insert(node, member);
     }
-    cluster.world.all_online.store(true, Relaxed);
+    cluster.environment.all_online.store(true, Relaxed);
     cluster
 }
 
@@ -34,13 +34,13 @@ fn single_voter() -> Cluster {
 }
 
 /// Plans a job from scratch, without values recorded by earlier runs.
-fn plan(cluster: &Cluster, name: &str, params: Value) -> JobPlan {
-    cluster.world.recorded.lock().unwrap().clear();
+fn plan(cluster: &Cluster, name: &str, params: Value) -> JobReadsWritesAndOutput {
+    cluster.environment.recorded.lock().unwrap().clear();
     cluster.plan("root", find_job(name).unwrap(), params, false)
 }
 
 #[track_caller]
-fn assert_plan_outcome(plan: &JobPlan, outcome: Outcome, text: &str) {
+fn assert_plan_outcome(plan: &JobReadsWritesAndOutput, outcome: Outcome, text: &str) {
     assert_eq!(plan.outcome, outcome, "{plan:?}");
     let why = plan.error.clone().unwrap_or_default();
     assert!(why.contains(text), "{why} does not say {text:?}");
@@ -52,7 +52,7 @@ fn issue_token(cluster: &mut Cluster, params: Value) -> AppliedJobResult {
 }
 
 /// Plans the join of a node that presents this key and the issued token.
-fn join(cluster: &Cluster, key: &str, more: Value) -> JobPlan {
+fn join(cluster: &Cluster, key: &str, more: Value) -> JobReadsWritesAndOutput {
     let id = cluster.state.join_tokens.keys().next().unwrap().to_string();
     let mut params = json!({"name": "n14", "address": "127.0.0.14:20003", "token_id": id,
         "key_hash": key});
@@ -61,9 +61,9 @@ fn join(cluster: &Cluster, key: &str, more: Value) -> JobPlan {
 }
 
 /// Simulates the apply of a plan that changes the membership.
-fn apply_member_change(cluster: &mut Cluster, plan: &JobPlan) {
+fn apply_member_change(cluster: &mut Cluster, plan: &JobReadsWritesAndOutput) {
     let change = plan.member.as_ref().expect("it changes a member");
-    assert!(cluster.state.can_change_member(change), "{change:?}");
+    assert!(cluster.state.is_member_change_valid(change), "{change:?}");
     let roles = &mut cluster.state.members;
     match change.clone() {
         MemberChange::Add { node, raft_id, key_hash } => {
@@ -101,7 +101,7 @@ fn a_token_is_shown_to_its_issuer_alone_and_lets_one_node_in() {
     let id = made.output["id"].as_str().unwrap();
     let derived = cluster.state.derived.values().next_back().unwrap().1.clone();
     let shown: Vec<String> = derived.iter().map(|secret| secret.render_secret("SECRET")).collect();
-    let text = format!("tbj1.{id}.SECRET.{}", &super::world::sha256_hex("authority")[..32]);
+    let text = format!("tbj1.{id}.SECRET.{}", &super::environment::sha256_hex("authority")[..32]);
     assert_eq!(shown[0], text);
     assert!(shown[1].starts_with(&format!("echo {text} | tiebeamd join ")), "{}", shown[1]);
     assert!(shown[1].contains("--master 127.0.0.11:20003 --token -"), "{}", shown[1]);
@@ -196,14 +196,14 @@ fn a_node_is_removed_only_if_the_rest_keep_a_quorum() {
         Failed,
         "`nid`: no node has the id",
     );
-    cluster.world.offline.lock().unwrap().push(12);
+    cluster.environment.offline.lock().unwrap().push(12);
     let params = json!({"nid": 13});
     assert_plan_outcome(&plan(&cluster, "node_remove", params.clone()), Declined, "2 voters");
     assert_plan_outcome(&plan(&cluster, "node_demote", params.clone()), Declined, "no majority");
     // A newly elected master has not yet heard from every node.
-    cluster.world.late.lock().unwrap().push(12);
+    cluster.environment.late.lock().unwrap().push(12);
     assert_plan_outcome(&plan(&cluster, "node_remove", params), Well, "");
-    cluster.world.offline.lock().unwrap().push(12);
+    cluster.environment.offline.lock().unwrap().push(12);
     let forced = plan(&cluster, "node_remove", json!({"nid": 13, "force": true}));
     assert_plan_outcome(&forced, Well, "");
     assert_plan_outcome(&plan(&cluster, "node_remove", json!({"nid": 12})), Well, "");
@@ -216,7 +216,7 @@ fn a_node_is_removed_only_if_the_rest_keep_a_quorum() {
 
 /// Takes the ids of the nodes whose removal was requested, in order.
 fn take_removed_nodes(cluster: &Cluster) -> Vec<Value> {
-    let parts = std::mem::take(&mut *cluster.world.children.lock().unwrap());
+    let parts = std::mem::take(&mut *cluster.environment.children.lock().unwrap());
     parts.into_iter().map(|part| part.params["nid"][0].clone()).collect()
 }
 
@@ -252,7 +252,7 @@ fn several_nodes_are_removed_by_a_job_each_and_the_master_last() {
         Declined,
         "at least one",
     );
-    cluster.world.offline.lock().unwrap().push(12);
+    cluster.environment.offline.lock().unwrap().push(12);
     let doubtful = json!({"nid": [11, 13]});
     assert_plan_outcome(&plan(&cluster, "node_remove", doubtful.clone()), Declined, "no majority");
     assert!(take_removed_nodes(&cluster).is_empty(), "nothing was begun");
@@ -279,7 +279,7 @@ fn an_interrupted_removal_reports_the_result_for_each_node() {
             let demoted = plan(&cluster, "node_demote", json!({"nid": node}));
             apply_member_change(&mut cluster, &demoted);
         }
-        cluster.world.child_outcomes.lock().unwrap().insert("remove-n13".to_owned(), end);
+        cluster.environment.child_outcomes.lock().unwrap().insert("remove-n13".to_owned(), end);
         let request = json!({"nid": [12, 13, 14]});
         assert_plan_outcome(&plan(&cluster, "node_remove", request), Failed, "`nid`: no node");
         cluster.state.config = {
@@ -304,8 +304,8 @@ fn a_removal_resumed_on_a_new_master_keeps_its_first_decision() {
     assert_eq!(take_removed_nodes(&cluster), ["13", "11"]);
     // The master fails while node 13 is being removed. With nodes 11 and 12 offline, the same
     // request would be declined as a new job.
-    cluster.world.master.store(12, Relaxed);
-    cluster.world.offline.lock().unwrap().extend([11, 12]);
+    cluster.environment.master.store(12, Relaxed);
+    cluster.environment.offline.lock().unwrap().extend([11, 12]);
     let again = cluster.plan("root", find_job("node_remove").unwrap(), request.clone(), false);
     assert_plan_outcome(&again, Well, "");
     assert_eq!(take_removed_nodes(&cluster), ["13", "11"], "in the order of the first run");
@@ -318,12 +318,12 @@ fn the_master_transfers_leadership_before_its_removal_or_demotion() {
     for job in ["node_remove", "node_demote"] {
         let here = plan(&cluster, job, json!({"nid": 11}));
         assert_plan_outcome(&here, Failed, "goes on on the new master");
-        assert_eq!(cluster.world.transfers.lock().unwrap().pop(), Some(vec![]));
-        cluster.world.master.store(12, Relaxed);
+        assert_eq!(cluster.environment.transfers.lock().unwrap().pop(), Some(vec![]));
+        cluster.environment.master.store(12, Relaxed);
         let there = plan(&cluster, job, json!({"nid": 11}));
         assert_plan_outcome(&there, Well, "");
         assert_eq!(there.member.unwrap().raft_id_and_role().0, 11 << 16 | 1);
-        cluster.world.master.store(11, Relaxed);
+        cluster.environment.master.store(11, Relaxed);
     }
 }
 
@@ -332,14 +332,14 @@ fn master_change_transfers_leadership_to_a_requested_node() {
     let cluster = three_voters();
     let submission = tiebeam_core::fixture::config_set_submission(&cluster.state);
     let submitted_on_11 = tiebeam_core::Job::from_submission(&submission, 1, 0);
-    *cluster.world.own_job.lock().unwrap() = Some(submitted_on_11.into());
+    *cluster.environment.own_job.lock().unwrap() = Some(submitted_on_11.into());
     assert_plan_outcome(&plan(&cluster, "master_change", json!({"nids": [12, 11]})), Well, "");
-    assert!(cluster.world.transfers.lock().unwrap().is_empty(), "the master is one of them");
+    assert!(cluster.environment.transfers.lock().unwrap().is_empty(), "the master is one of them");
     let request = json!({"nids": ["n13", 12]});
     assert_plan_outcome(&plan(&cluster, "master_change", request.clone()), Failed, "goes on");
-    assert_eq!(cluster.world.transfers.lock().unwrap().pop(), Some(vec![13, 12]));
+    assert_eq!(cluster.environment.transfers.lock().unwrap().pop(), Some(vec![13, 12]));
     assert_plan_outcome(&plan(&cluster, "master_change", json!({})), Failed, "goes on");
-    cluster.world.master.store(12, Relaxed);
+    cluster.environment.master.store(12, Relaxed);
     for params in [request, json!({})] {
         let done = plan(&cluster, "master_change", params);
         assert_eq!(done.output, Some(json!({"master": 12, "was": 11}).into()));
@@ -372,21 +372,21 @@ fn learners_become_voters_when_they_have_caught_up() {
         Failed,
         "a learner already",
     );
-    cluster.world.silent.lock().unwrap().push(12);
+    cluster.environment.silent.lock().unwrap().push(12);
     assert_plan_outcome(
         &plan(&cluster, "node_promote", json!({"nid": 12})),
         Failed,
         "has not caught up",
     );
-    cluster.world.silent.lock().unwrap().clear();
-    cluster.world.offline.lock().unwrap().push(12);
+    cluster.environment.silent.lock().unwrap().clear();
+    cluster.environment.offline.lock().unwrap().push(12);
     assert_plan_outcome(
         &plan(&cluster, "node_promote", json!({"nid": 12})),
         Failed,
         "node 12 is offline",
     );
     // The job resumes on a master that has not yet heard from the node.
-    cluster.world.late.lock().unwrap().push(12);
+    cluster.environment.late.lock().unwrap().push(12);
     let promoted = plan(&cluster, "node_promote", json!({"nid": 12}));
     assert_eq!(promoted.output, Some(json!({"nid": 12, "voters": 3}).into()));
     apply_member_change(&mut cluster, &promoted);
@@ -443,7 +443,7 @@ fn node_waits_report_the_actual_node_states() {
     let cluster = three_voters();
     let ready = plan(&cluster, "node_wait_ready", json!({"nids": "all"}));
     assert_eq!(ready.output, Some(json!({"ready": [11, 12, 13], "pending": []}).into()));
-    cluster.world.all_online.store(false, Relaxed);
+    cluster.environment.all_online.store(false, Relaxed);
     let short = json!({"nids": [12, 13], "timeout": 1});
     let late = plan(&cluster, "node_wait_ready", short.clone());
     assert_plan_outcome(&late, Timeout, "not ready: node 13");
@@ -455,8 +455,8 @@ fn node_waits_report_the_actual_node_states() {
     );
     assert_plan_outcome(&plan(&cluster, "node_wait_offline", json!({"nids": 13})), Well, "");
     // A newly elected master has not yet heard from every node.
-    cluster.world.offline.lock().unwrap().push(12);
-    cluster.world.late.lock().unwrap().push(12);
+    cluster.environment.offline.lock().unwrap().push(12);
+    cluster.environment.late.lock().unwrap().push(12);
     let short = json!({"nids": 12, "timeout": 1});
     assert_plan_outcome(
         &plan(&cluster, "node_wait_offline", short),
@@ -475,7 +475,7 @@ fn clock_accept_succeeds_only_for_a_suspect_clock() {
     cluster
         .exec("admin", "clock_accept", json!({}))
         .assert_outcome(Failed, "node 11, is not suspect");
-    *cluster.world.clock_off_us.lock().unwrap() = Some(-90_000_000);
+    *cluster.environment.clock_off_us.lock().unwrap() = Some(-90_000_000);
     let accepted = cluster.exec("admin", "clock_accept", json!({})).assert_ok();
     assert_eq!(accepted.output, json!({"node": 11, "off_s": -90}));
     assert_eq!(accepted.revision, None);
@@ -504,7 +504,7 @@ fn debug_collect_fails_if_a_node_is_missing_from_the_archive() {
     let file = "/debug/Some(2000000)-None";
     let expected = json!({"file": file, "node": 11, "bytes": 7, "nodes": {"11": "ok", "12": "ok"}});
     assert_eq!(complete.output, Some(expected.into()));
-    cluster.world.silent.lock().unwrap().push(12);
+    cluster.environment.silent.lock().unwrap().push(12);
     let partial = plan(&cluster, "debug_collect", request);
     assert_plan_outcome(&partial, Failed, "without node 12");
     assert_eq!(partial.output.unwrap()["nodes"], json!({"11": "ok", "12": "no answer"}));

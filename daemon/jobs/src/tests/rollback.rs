@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::config_tree::sealed_secret_digest;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::Outcome::{Declined, Failed};
 
@@ -183,7 +183,7 @@ fn an_old_tls_key_and_its_certificate_are_not_restored() {
     let then = cluster.state.revision;
     cluster.exec("admin", "cert_update", offer(2)).assert_ok();
     let key = sealed_value(&cluster, "ssl/key").unwrap();
-    assert!(sealed_digest(&key).is_some());
+    assert!(sealed_secret_digest(&key).is_some());
     let ended = roll_back(&mut cluster, then, "ssl").assert_ok();
     assert_eq!((ended.revision, ended.warnings.len()), (None, 1));
     assert_eq!(sealed_value(&cluster, "ssl/key"), Some(key));

@@ -1,13 +1,13 @@
 //! Tests of the jobs for users, groups and rights.
 
 use super::cluster::Cluster;
-use super::world::sha256_hex;
+use super::environment::sha256_hex;
 use crate::{USER_INIT, find_job};
 use serde_json::json;
 use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 
-/// Alice's one-time secret, whose hash the fake world derives.
+/// Alice's one-time secret, whose hash the fake environment derives.
 const SECRET: &str = "user_init of alice";
 
 fn init_alice(cluster: &mut Cluster, secret: &str) -> super::cluster::AppliedJobResult {

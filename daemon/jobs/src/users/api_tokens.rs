@@ -50,7 +50,9 @@ pub(crate) static CREATE: Job = Job {
             .with_range(0, TTL_S_MAX),
         ],
         examples: &[r#"{"username": "alice", "name": "ci", "ttl_s": 86400}"#],
-        state_check: |state, caller, params| check_new_token(state, caller, params).map(drop),
+        state_check: |state, caller, params| {
+            validate_new_token_and_get_ttl(state, caller, params).map(drop)
+        },
         ..BASE
     },
     run: |run| Box::pin(async move { token_create(&run) }),
@@ -126,7 +128,7 @@ fn valid_tokens<'a>(
 
 /// Validates a request for a new token, and returns the token's lifetime in seconds. A lifetime of
 /// 0 means that the token never expires.
-fn check_new_token(
+fn validate_new_token_and_get_ttl(
     state: &State,
     caller: CallingUserAndTime<'_>,
     params: &Params,
@@ -170,7 +172,7 @@ fn describe_token((id, token): (&str, &ApiToken)) -> Value {
 
 fn token_create(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
-    let ttl_s = check_new_token(&state, run.caller_and_time(), run.params())?;
+    let ttl_s = validate_new_token_and_get_ttl(&state, run.caller_and_time(), run.params())?;
     let user = resolve_token_owner(&state, run.caller(), run.params())?;
     users::forbid_others_changing_root(run, user)?;
     // Add the user's entry to the read set, so that the job function runs again if the account is
@@ -184,7 +186,12 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
         user: user.to_owned(),
         name: name_param(run.params()).to_owned(),
         issuer: run.caller().to_owned(),
-        hash: run.derive_templated_secret("token", "api token", &id, &format!("{PREFIX}{id}_{{}}")),
+        hash: run.derive_formatted_output_secret(
+            "token",
+            "api token",
+            &id,
+            &format!("{PREFIX}{id}_{{}}"),
+        ),
         created,
         expires_us: lasts_us,
         until: lasts_us.map(|lasts_us| Time(created.0.saturating_add_unsigned(lasts_us))),

@@ -122,7 +122,7 @@ pub(crate) fn users_in_group(state: &State, group: &str) -> Vec<String> {
 
 /// Converts a user's config entry for output: adds `name` and `has_password`, and removes the
 /// credential counter.
-pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> Value {
+pub(crate) fn user_entry_for_output(state: &State, name: &str, mut entry: Value) -> Value {
     if let Some(object) = entry.as_object_mut() {
         let credential = state.credentials.get(name);
         object.remove("credential");
@@ -150,7 +150,7 @@ pub(crate) fn forbid_others_changing_root(run: &Run, user: &str) -> Result<(), J
 
 /// Returns the error that [`forbid_others_changing_root`] would give for a job with these
 /// parameters, if any.
-pub(crate) fn predict_root_change_refusal(
+pub(crate) fn root_change_refusal_reason(
     state: &State,
     caller: &str,
     job: &str,
@@ -176,10 +176,10 @@ pub(crate) fn check_password_length(params: &Params, name: &str) -> Result<(), R
 /// Whether the string disables password login: it is empty, `*`, or a precomputed hash that is
 /// locked as in /etc/shadow.
 pub(crate) fn is_no_password_marker(run: &Run, text: &str) -> bool {
-    matches!(text, "" | "*") || is_locked_hash(text, run.bool_param("encode_passwd", true))
+    matches!(text, "" | "*") || is_locked_password_hash(text, run.bool_param("encode_passwd", true))
 }
 
-fn is_locked_hash(text: &str, encode: bool) -> bool {
+fn is_locked_password_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password_length(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);
     let password = params.get("password").and_then(Value::as_str);
-    if password.is_some_and(|text| text == "*" || is_locked_hash(text, encode)) {
+    if password.is_some_and(|text| text == "*" || is_locked_password_hash(text, encode)) {
         let error =
             invalid_param("password", "`*`, or a hash that begins with `!`, is no password");
         return Err(error.hint("user_modify with login_enabled: false locks a user out"));

@@ -61,7 +61,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     let job = find_job_from_params(&state, run.params())?;
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
-    let guarded = users::predict_root_change_refusal(&state, user, name, params);
+    let guarded = users::root_change_refusal_reason(&state, user, name, params);
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());

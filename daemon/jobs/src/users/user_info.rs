@@ -27,5 +27,5 @@ pub(crate) static JOB: Job = Job {
 
 async fn user_info(run: Run) -> Result<Value, JobError> {
     let (name, user) = users::find_user(&run)?;
-    Ok(users::public_user_entry(&run.state(), &name, user))
+    Ok(users::user_entry_for_output(&run.state(), &name, user))
 }

@@ -53,8 +53,9 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     let given = run.str_param("one_time_secret").unwrap_or_default();
     let state = run.state();
     let credential = state.credentials.get(name);
-    let hash =
-        credential.and_then(|credential| credential.one_time_hash(run.caller_and_time().now));
+    let hash = credential.and_then(|credential| {
+        credential.unexpired_one_time_secret_hash(run.caller_and_time().now)
+    });
     if hash != Some(&hex_sha256(given)) {
         // Return the same error for a wrong, used or expired secret. The caller is not
         // authenticated, and must not learn which case applies.

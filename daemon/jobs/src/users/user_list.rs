@@ -21,7 +21,7 @@ async fn user_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let all = users::config_section_entries(&state, "users").into_iter();
     Ok(Value::Object(
-        all.map(|(name, user)| (name.clone(), users::public_user_entry(&state, &name, user)))
+        all.map(|(name, user)| (name.clone(), users::user_entry_for_output(&state, &name, user)))
             .collect(),
     ))
 }

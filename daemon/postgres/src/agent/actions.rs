@@ -9,7 +9,7 @@ use crate::programs::PostgresPrograms;
 use crate::psql_session::{local_psql_command, sql_literal};
 use crate::server_log::PostgresLogOffset;
 use crate::server_process::send_signal;
-use crate::wal_archiver::{self, WalArchiveMode};
+use crate::wal_archiver::{self, WalSegmentArchiveAction};
 use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
@@ -34,7 +34,7 @@ impl PostgresAgent {
         match action {
             PostgresAgentAction::InstallSeed => {
                 let seed = self.directory.staged_data_path(&input.spec.failover.seed);
-                self.directory.set_data_aside()?;
+                self.directory.rename_data_dir_as_obsolete()?;
                 self.directory.rename(&seed, &self.directory.data)
             }
             PostgresAgentAction::Start(settings) => self.start_server(settings, input, pipes),
@@ -77,7 +77,7 @@ impl PostgresAgent {
                 Ok(())
             }
             PostgresAgentAction::Checkpoint { generation } => {
-                self.copy_partial_segments_once();
+                self.start_partial_wal_copy_once();
                 self.start_checkpoint(*generation, input)
             }
             PostgresAgentAction::Rewind => self.rewind_to_primary(input, pipes),
@@ -92,7 +92,7 @@ impl PostgresAgent {
         input: &PostgresAgentInput,
         pipes: &mut AgentDaemonPipes,
     ) -> Result<(), String> {
-        let result = self.standby_resync(input).rewind(pipes);
+        let result = self.standby_resync_context(input).rewind(pipes);
         match &result {
             Ok(()) => self.rules.record_resync_finished(&input.spec),
             Err(failure) if failure.left_data_intact() => self.rules.record_early_rewind_failure(),
@@ -136,7 +136,7 @@ impl PostgresAgent {
         }
     }
 
-    fn copy_partial_segments_once(&mut self) {
+    fn start_partial_wal_copy_once(&mut self) {
         if self.segment_copy.is_none() {
             // Copy the partial WAL segments in a thread, so that the agent is not blocked.
             let data = self.directory.data.clone();
@@ -146,7 +146,7 @@ impl PostgresAgent {
         }
     }
 
-    fn standby_resync<'a>(&'a self, input: &'a PostgresAgentInput) -> StandbyResync<'a> {
+    fn standby_resync_context<'a>(&'a self, input: &'a PostgresAgentInput) -> StandbyResync<'a> {
         StandbyResync { directory: &self.directory, programs: &self.programs, input }
     }
 
@@ -162,7 +162,7 @@ impl PostgresAgent {
         input: &PostgresAgentInput,
         settings: ReplicationSettings,
     ) -> Result<(), String> {
-        self.write_config(input, settings, WalArchiveMode::for_input(input))
+        self.write_config(input, settings, WalSegmentArchiveAction::for_input(input))
     }
 
     /// Switches to the programs of another major version, after an upgrade or a restore.
@@ -184,13 +184,13 @@ impl PostgresAgent {
     /// time of the stop. For a switchover, it suspends archiving, so that a slow backup store
     /// causes no delay. The next primary archives the remaining WAL.
     fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentInput) {
-        if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
+        if !matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..))) {
             return;
         }
         // Ignore errors. At worst the shutdown is slower, or a restore cannot reach the time of the
         // stop.
         if input.spec.running {
-            let _ = self.write_config(input, self.settings.clone(), WalArchiveMode::Keep);
+            let _ = self.write_config(input, self.settings.clone(), WalSegmentArchiveAction::Keep);
         } else {
             let _ = self.execute_sql(crate::backup::MARKER_COMMIT);
         }
@@ -200,12 +200,12 @@ impl PostgresAgent {
         &mut self,
         input: &PostgresAgentInput,
         settings: ReplicationSettings,
-        archive_mode: WalArchiveMode,
+        archive_mode: WalSegmentArchiveAction,
     ) -> Result<(), String> {
         if server_config::write_config(&self.directory, input, &settings, &archive_mode)? {
             self.server.reload();
         }
-        let was_sending = matches!(self.archive_mode, Some(WalArchiveMode::Send(..)));
+        let was_sending = matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..)));
         if was_sending && self.archive_mode.as_ref() != Some(&archive_mode) {
             // Kill any upload that uses the old archive settings. If that backup store hangs, the
             // upload would block PostgreSQL's archiver.
@@ -262,7 +262,7 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(input.version, input)?;
-        let copy = self.standby_resync(input).base_backup(pipes);
+        let copy = self.standby_resync_context(input).base_backup(pipes);
         let needs_room = disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
             && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
         let copy = copy.map_err(|failure| failure.message);
@@ -272,7 +272,7 @@ impl PostgresAgent {
         self.rules.metadata.is_incomplete = true;
         self.save_metadata()?;
         if disposal == OldDataDirectoryPolicy::SetAside {
-            self.directory.set_data_aside()?;
+            self.directory.rename_data_dir_as_obsolete()?;
         }
         let old = self.directory.root.join("data.old");
         remove_tree(&old)?;

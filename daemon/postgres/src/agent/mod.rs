@@ -14,7 +14,7 @@ use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
 use crate::server_log::{PostgresLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
-use crate::wal_archiver::{WalArchiveMode, WalArchiverMonitor};
+use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
 use crate::{control_file, server_config, system_user, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
@@ -26,7 +26,7 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
     PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
 };
-use tiebeam_databases::agent_rules::{PostgresAgentStateMachine, PostgresDataMetadata};
+use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The shorter poll interval that applies for [`CHANGE_DURATION`] after the agent performs an
@@ -44,7 +44,7 @@ struct PostgresAgent {
     version: u32,
     system_user: String,
     rules: PostgresAgentStateMachine,
-    saved_metadata: PostgresDataMetadata,
+    saved_metadata: PostgresAgentDurableState,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
     /// Whether the agent's ordinary SQL session was lost since the server started. The server may
@@ -55,7 +55,7 @@ struct PostgresAgent {
     /// `postgresql.conf`.
     written_revision: Option<u64>,
     /// The WAL archive mode that this agent last wrote to `postgresql.conf`.
-    archive_mode: Option<WalArchiveMode>,
+    archive_mode: Option<WalSegmentArchiveAction>,
     archiver: WalArchiverMonitor,
     /// The generation number of the last requested checkpoint, and the `psql` process that executes
     /// it. The process is `None` once the checkpoint is done.
@@ -235,7 +235,7 @@ impl PostgresAgent {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
-            || self.archive_mode != Some(WalArchiveMode::for_input(input));
+            || self.archive_mode != Some(WalSegmentArchiveAction::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
             // Ignore errors. The next action that writes the configuration reports them.
             let _ = self.apply_replication_settings(input, self.settings.clone());
@@ -311,7 +311,7 @@ impl PostgresAgent {
         }
         let Some(session) = &mut self.session else {
             return PostgresServerState::Unavailable {
-                progress: self.server.replay_segment_hash(),
+                progress: self.server.replay_progress_fingerprint(),
             };
         };
         match session.poll(&self.settings) {
@@ -320,7 +320,8 @@ impl PostgresAgent {
                 if poll.in_recovery && self.settings.upstream.is_none() {
                     let timeline = poll.position.timeline;
                     let data = &self.directory.data;
-                    poll.has_newer_history = timeline_files::has_history_above(data, timeline);
+                    poll.has_newer_history =
+                        timeline_files::has_newer_timeline_history(data, timeline);
                 }
                 return PostgresServerState::Available(poll);
             }
@@ -366,8 +367,8 @@ impl PostgresAgent {
         // Expired copies of old data directories are deleted only while the current data works,
         // that is, on a standby or a writable primary.
         let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
-        self.scan_obsolete_directories(is_in_use && !input.spec.failover.held);
-        if !matches!(self.archive_mode, Some(WalArchiveMode::Send(..))) {
+        self.scan_and_prune_old_data_dirs(is_in_use && !input.spec.failover.held);
+        if !matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..))) {
             self.archiver = WalArchiverMonitor::default();
         }
         let is_archiving = status.role == PostgresInstanceRole::Primary && input.archive.is_some();
@@ -389,7 +390,7 @@ impl PostgresAgent {
         }
     }
 
-    fn scan_obsolete_directories(&mut self, may_remove: bool) {
+    fn scan_and_prune_old_data_dirs(&mut self, may_remove: bool) {
         let (_, scanned) = self.set_aside;
         if scanned.is_some_and(|at| at.elapsed() <= DIRECTORY_SCAN_INTERVAL) {
             return;

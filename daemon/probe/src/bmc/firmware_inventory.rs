@@ -41,7 +41,7 @@ pub async fn read_inventory(
         found.tasks.extend(
             redfish_tasks::list_update_tasks(client, &bmc).await?.into_iter().map(|(task, _)| task),
         );
-        found.tasks.extend(profile.update_service_status(&bmc.service));
+        found.tasks.extend(profile.parse_update_service_status(&bmc.service));
         let systems = collection_member_paths(client, &bmc.root["Systems"]).await?;
         let mut resources = read_installed_firmware(client, &bmc).await?;
         let spare = profile.inactive_item_paths(&bmc.manager, &resources);
@@ -61,11 +61,11 @@ async fn read_update_preconditions(
     bmc: &mut BmcUpdateService<'_>,
     found: &mut BmcFirmwareInventory,
 ) -> Result<(), DeviceCheckFailure> {
-    let all_chassis = bmc.read_enclosure(client).await?;
+    let all_chassis = bmc.read_enclosure_and_list_chassis(client).await?;
     let profile = bmc.vendor_profile();
     let protocols =
         allowed_parameter_values(client, bmc.simple_update_action(), "TransferProtocol").await?;
-    found.obstacle = image_download_obstacle(bmc, &protocols);
+    found.obstacle = download_unsupported_reason(bmc, &protocols);
     if bmc.service["ServiceEnabled"] != false && image_upload::supports_upload(&bmc.service) {
         found.needs_upload = found.obstacle.take().is_some();
     }
@@ -78,7 +78,7 @@ async fn read_update_preconditions(
     found.restarts_host_itself = profile.restarts_host_itself() && can_apply_at_once;
     found.schedules = profile.components_flashed_on_reboot().to_vec();
     found.can_clear_queue =
-        profile.clear_queue_request(bmc.vendor_detection_resources(), false).is_some();
+        profile.build_clear_job_queue_request(bmc.vendor_detection_resources(), false).is_some();
     found.clock_ahead_s = clock_ahead_s(&bmc.manager).unwrap_or(0);
     let own_chassis = sanitized_string(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
     match find_failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
@@ -121,7 +121,9 @@ async fn read_installed_firmware(
     let ids = Vec::from_iter(paths.iter().map(|path| resource_id(path)));
     let mut resources = Vec::new();
     for (path, mut resource) in paths.iter().zip(listed) {
-        if path.is_empty() || !bmc.vendor_profile().should_read_item(resource_id(path), &ids) {
+        if path.is_empty()
+            || !bmc.vendor_profile().should_fetch_inventory_item(resource_id(path), &ids)
+        {
             continue;
         }
         if resource.get("Version").is_none() {
@@ -133,7 +135,7 @@ async fn read_installed_firmware(
 }
 
 /// The reason why the BMC cannot download an image from a node.
-fn image_download_obstacle(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
+fn download_unsupported_reason(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())
     } else if bmc.simple_update_path().is_none() {

@@ -54,8 +54,9 @@ pub async fn send_update_request(
             PreparedBmcRequest::Delete(task.clone())
         }
         BmcFirmwareUpdateRequest::ClearQueue { force } => {
-            let action =
-                bmc.vendor_profile().clear_queue_request(bmc.vendor_detection_resources(), *force);
+            let action = bmc
+                .vendor_profile()
+                .build_clear_job_queue_request(bmc.vendor_detection_resources(), *force);
             let (path, body) = action.ok_or_else(action_not_offered_error)?;
             PreparedBmcRequest::Action(path, body)
         }

@@ -23,13 +23,13 @@ fn credential_fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialH
 }
 
 #[derive(Default)]
-struct BmcLoginAttempts {
+struct BmcLoginDenialHistory {
     has_worked: bool,
     denials_in_a_row: usize,
     last_denial: Option<(Instant, DeviceCheckFailure)>,
 }
 
-impl BmcLoginAttempts {
+impl BmcLoginDenialHistory {
     fn backoff_duration(&self) -> Duration {
         let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
         short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
@@ -40,7 +40,7 @@ impl BmcLoginAttempts {
 /// revision and BMC key.
 #[derive(Default)]
 pub struct BmcLoginPacer {
-    histories: BTreeMap<(u64, String), BmcLoginAttempts>,
+    histories: BTreeMap<(u64, String), BmcLoginDenialHistory>,
     /// Fingerprint of the last credential that the BMC accepted. Storing the same credential again
     /// gives it a new revision, and the fingerprint shows that it has worked before.
     accepted: Option<BmcCredentialHash>,
@@ -53,10 +53,14 @@ pub struct BmcLoginPacer {
 }
 
 impl BmcLoginPacer {
-    fn login_history_mut(&mut self, login: &DeviceCredential, key: &str) -> &mut BmcLoginAttempts {
+    fn login_attempts_mut(
+        &mut self,
+        login: &DeviceCredential,
+        key: &str,
+    ) -> &mut BmcLoginDenialHistory {
         let has_worked = self.is_first_proven && self.histories.is_empty()
             || self.accepted == Some(credential_fingerprint(login, key));
-        let new = || BmcLoginAttempts { has_worked, ..BmcLoginAttempts::default() };
+        let new = || BmcLoginDenialHistory { has_worked, ..BmcLoginDenialHistory::default() };
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
 
@@ -67,7 +71,7 @@ impl BmcLoginPacer {
         key: &str,
         pause_max: Duration,
     ) -> Result<(), DeviceCheckFailure> {
-        let history = self.login_history_mut(login, key);
+        let history = self.login_attempts_mut(login, key);
         match &history.last_denial {
             Some((when, failure)) if when.elapsed() < history.backoff_duration().min(pause_max) => {
                 Err(failure.clone())
@@ -77,8 +81,8 @@ impl BmcLoginPacer {
     }
 
     pub fn record_accepted(&mut self, login: &DeviceCredential, key: &str) {
-        *self.login_history_mut(login, key) =
-            BmcLoginAttempts { has_worked: true, ..BmcLoginAttempts::default() };
+        *self.login_attempts_mut(login, key) =
+            BmcLoginDenialHistory { has_worked: true, ..BmcLoginDenialHistory::default() };
         self.accepted = Some(credential_fingerprint(login, key));
     }
 
@@ -90,7 +94,7 @@ impl BmcLoginPacer {
         key: &str,
         detail: &str,
     ) -> DeviceCheckFailure {
-        let history = self.login_history_mut(login, key);
+        let history = self.login_attempts_mut(login, key);
         history.denials_in_a_row += 1;
         let pause = history.backoff_duration();
         let remedy = match pause {
@@ -123,7 +127,7 @@ mod tests {
             assert!(pacer.record_denied(&login, "key", "").is_login_denied());
             assert!(pacer.check_not_paused(&login, "key", PAUSE_AFTER_DENIAL).is_err());
             assert!(pacer.check_not_paused(&login, "key", Duration::ZERO).is_ok());
-            pacer.login_history_mut(&login, "key").backoff_duration().as_secs()
+            pacer.login_attempts_mut(&login, "key").backoff_duration().as_secs()
         };
         (0..5).map(deny).collect()
     }

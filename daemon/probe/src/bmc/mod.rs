@@ -28,7 +28,7 @@ use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tiebeam_devices::device_config::{
-    BmcConnectionSettings, BmcProtocol, DeviceTrustPins, ProbeTarget,
+    BmcConnectionSettings, BmcProtocol, DeviceConnectionTarget, DeviceTrustPins,
 };
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
@@ -90,7 +90,7 @@ pub struct BmcOperationReport {
 }
 
 struct BmcOperationContext<'a> {
-    target: &'a ProbeTarget,
+    target: &'a DeviceConnectionTarget,
     bmc: &'a BmcConnectionSettings,
     address: SocketAddr,
     login: &'a DeviceCredential,
@@ -147,7 +147,7 @@ pub async fn check_reachable(bmc: &BmcConnectionSettings) -> DeviceCheckResult {
 /// Performs one operation on a device's BMC. An error means that nothing was sent that could change
 /// the device.
 pub async fn run_operation(
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     operation: BmcOperation<'_>,
 ) -> Result<BmcOperationReport, DeviceCheckFailure> {

@@ -77,7 +77,8 @@ async fn run_system_operation(
             manager: none,
             enclosure: none,
         };
-        let step = step.or(vendor_profiles::detect_profile(resources).current_post_step(&resource));
+        let step =
+            step.or(vendor_profiles::detect_profile(resources).current_bios_post_step(&resource));
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
     }
     if client.conversation.operation == BmcOperation::Identify {
@@ -117,7 +118,7 @@ async fn find_running_update_task(
             return Ok(Some(sanitized_string(&resource["Name"]).unwrap_or(task.path)));
         }
     }
-    let own = bmc.vendor_profile().update_service_status(&bmc.service);
+    let own = bmc.vendor_profile().parse_update_service_status(&bmc.service);
     Ok(own.filter(|task| task.phase == BmcTaskPhase::Running).map(|task| task.said))
 }
 

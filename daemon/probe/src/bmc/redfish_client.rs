@@ -116,7 +116,9 @@ impl KeyPinnedBmcConnection {
         Ok(())
     }
 
-    async fn reuse_or_connect_sender(&mut self) -> Result<SendRequest<Body>, DeviceCheckFailure> {
+    async fn take_or_open_http_connection(
+        &mut self,
+    ) -> Result<SendRequest<Body>, DeviceCheckFailure> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -151,7 +153,7 @@ impl KeyPinnedBmcConnection {
             request = request.header(IF_MATCH, tag);
         }
         let request = request.body(body).map_err(http_failure)?;
-        let mut sender = self.reuse_or_connect_sender().await?;
+        let mut sender = self.take_or_open_http_connection().await?;
         let exchange = async {
             let (head, body) =
                 sender.send_request(request).await.map_err(http_failure)?.into_parts();
@@ -364,7 +366,7 @@ impl<'a> RedfishClient<'a> {
     /// Reconnects if the BMC has closed the connection. If this call fails, the caller knows that
     /// no request was sent.
     pub async fn reconnect_if_closed(&mut self) -> Result<(), DeviceCheckFailure> {
-        self.link.open = Some(self.link.reuse_or_connect_sender().await?);
+        self.link.open = Some(self.link.take_or_open_http_connection().await?);
         Ok(())
     }
 

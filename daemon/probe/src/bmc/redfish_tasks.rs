@@ -23,7 +23,7 @@ pub async fn read_task(
     let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
     for candidate in [path.to_owned()].into_iter().chain(jobs) {
         let resource = client.get_task(&candidate).await?;
-        if let Some(task) = parse_task_or_job(client, bmc, path, &resource).await? {
+        if let Some(task) = parse_task_following_job_link(client, bmc, path, &resource).await? {
             return Ok(Some(task));
         }
     }
@@ -32,14 +32,14 @@ pub async fn read_task(
 
 /// Parses a Redfish task. If the task has continued as a Redfish job, returns that job's state
 /// under the task's path.
-async fn parse_task_or_job(
+async fn parse_task_following_job_link(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
     path: &str,
     resource: &Value,
 ) -> Result<Option<BmcTask>, DeviceCheckFailure> {
     let task = bmc.vendor_profile().parse_task(path, resource);
-    let Some(job) = BmcTask::successor_job_path(resource) else { return Ok(task) };
+    let Some(job) = BmcTask::successor_bmc_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
     // If the Redfish job that continued the task is missing, the outcome of the firmware write is
     // unknown. Report the task as failed and unclear.
@@ -67,7 +67,7 @@ pub async fn list_update_tasks(
     for path in paths {
         let resource = client.get_task(&path).await?;
         if BmcTask::is_firmware_update(&resource) {
-            let task = parse_task_or_job(client, bmc, &path, &resource).await?;
+            let task = parse_task_following_job_link(client, bmc, &path, &resource).await?;
             tasks.extend(task.map(|task| (task, resource)));
         }
     }

@@ -50,7 +50,7 @@ impl<'a> BmcUpdateService<'a> {
     }
 
     /// Reads the chassis with the id `Enclosure`, and returns the paths of all chassis.
-    pub async fn read_enclosure(
+    pub async fn read_enclosure_and_list_chassis(
         &mut self,
         client: &mut RedfishClient<'_>,
     ) -> Result<Vec<String>, DeviceCheckFailure> {

@@ -3,11 +3,11 @@
 use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::site_program::parse_number;
 
@@ -26,25 +26,28 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts = Result<BTreeMap<DeviceCheck, DeviceCheckResult>, DeviceCheckFailure>;
+pub type SshFacts = Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceCheckFailure>;
 
 /// The shell command whose output is the value of `check`.
-fn shell_command_for_check(target: &ProbeTarget, check: &DeviceCheck) -> Option<String> {
+fn shell_command_for_check(
+    target: &DeviceConnectionTarget,
+    check: &DeviceCheckKind,
+) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        DeviceCheck::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
-        DeviceCheck::Boot => first_word("sys/kernel/random/boot_id"),
-        DeviceCheck::Uptime => first_word("uptime"),
-        DeviceCheck::Load => first_word("loadavg"),
-        DeviceCheck::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
-        DeviceCheck::Jobs => concat!(
+        DeviceCheckKind::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
+        DeviceCheckKind::Boot => first_word("sys/kernel/random/boot_id"),
+        DeviceCheckKind::Uptime => first_word("uptime"),
+        DeviceCheckKind::Load => first_word("loadavg"),
+        DeviceCheckKind::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
+        DeviceCheckKind::Jobs => concat!(
             r#"a=$($t ps -eo args) && echo "$a" | "#,
             r"sed -n 's/^slurmstepd: \[\([0-9]*\)\..*/\1/p' | sort -u | wc -l"
         )
         .to_owned(),
-        DeviceCheck::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
-        DeviceCheck::Mount(path) => format!(
+        DeviceCheckKind::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
+        DeviceCheckKind::Mount(path) => format!(
             "if command -v mountpoint >/dev/null; then $t mountpoint {path}; \
              else $t sh -c {} sh {path}; fi",
             shell_quote(IS_MOUNTED),
@@ -57,9 +60,9 @@ fn shell_command_for_check(target: &ProbeTarget, check: &DeviceCheck) -> Option<
 /// Runs all `checks` in one ssh login. They run concurrently, so a hanging mount fails only its own
 /// check.
 pub async fn collect_facts(
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
-    checks: &[&DeviceCheck],
+    checks: &[&DeviceCheckKind],
 ) -> SshFacts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
         Some(format!(
@@ -80,10 +83,10 @@ pub async fn collect_facts(
 }
 
 /// Parses a line that consists of an exit status and the command's output.
-fn parse_fact(check: &DeviceCheck, line: &str) -> DeviceCheckResult {
+fn parse_fact(check: &DeviceCheckKind, line: &str) -> DeviceCheckResult {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
-        (DeviceCheck::Ssh, _) | (DeviceCheck::Mount(_), "0") => {
+        (DeviceCheckKind::Ssh, _) | (DeviceCheckKind::Mount(_), "0") => {
             return check_result::ok_check_result();
         }
         (_, KILLED) => {
@@ -91,12 +94,12 @@ fn parse_fact(check: &DeviceCheck, line: &str) -> DeviceCheckResult {
                 DeviceCheckFailureKind::Silent.into_failure(format!("the device hangs at {check}"))
             );
         }
-        (DeviceCheck::Df(_) | DeviceCheck::Mount(_), "1" | "32") => {
+        (DeviceCheckKind::Df(_) | DeviceCheckKind::Mount(_), "1" | "32") => {
             return Err(DeviceCheckFailureKind::Bad.into_failure(text));
         }
-        (DeviceCheck::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
-        (DeviceCheck::Uptime, "0") => text.split('.').next().and_then(parse_number),
-        (DeviceCheck::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
+        (DeviceCheckKind::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
+        (DeviceCheckKind::Uptime, "0") => text.split('.').next().and_then(parse_number),
+        (DeviceCheckKind::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
         (_, "0") => parse_number(text),
         _ => None,
     };
@@ -120,7 +123,7 @@ mod tests {
 
     #[test]
     fn df_gives_the_free_space_and_not_the_size() {
-        let df = DeviceCheck::from_name("df:/my disk");
+        let df = DeviceCheckKind::from_name("df:/my disk");
         let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
                     //nas/a b 9437184 7864320 1572864 84% /my disk";
         assert_eq!(parse_fact(&df, line), Ok(json!(1.5)));

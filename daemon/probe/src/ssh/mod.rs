@@ -3,12 +3,12 @@
 
 pub mod facts;
 
-use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
+use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
 
@@ -132,12 +132,12 @@ async fn kex_algorithms_option(host: &str) -> Option<String> {
 
 async fn invoke_ssh(
     mut ssh: Command,
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     line: &str,
     limit: Duration,
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let fresh =
-        ProbeCacheFreshness { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
+        ProbeCacheAgeLimit { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
     ssh.args(
         EXCHANGES
             .get_or_compute(
@@ -171,7 +171,7 @@ fn classify_login_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
 
 /// Runs an `sh` script on the device. An error means that the login failed.
 pub async fn run_script(
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
@@ -212,7 +212,7 @@ pub async fn run_script(
 }
 
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
-pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, DeviceCheckFailure> {
+pub async fn fetch_host_key(target: &DeviceConnectionTarget) -> Result<String, DeviceCheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = TempKnownHostsFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::new_command("ssh");

@@ -6,7 +6,7 @@ use crate::action_deadline;
 use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity, ProbeTarget};
+use tiebeam_devices::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DeviceCredentials};
 use tiebeam_devices::vcenter::VcenterHost;
 
@@ -16,7 +16,7 @@ const HOST_PROPERTIES: [&str; 4] =
 
 /// Queries the details of the host `name`, or a summary of all hosts if `name` is `None`.
 pub async fn query_hosts(
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     name: Option<&str>,
 ) -> Result<DeviceCheckReport, DeviceCheckFailure> {
@@ -36,7 +36,7 @@ pub async fn query_hosts(
 
 /// Makes a host enter or exit maintenance mode, unless it is already in the requested state.
 pub async fn set_maintenance_mode(
-    target: &ProbeTarget,
+    target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     name: &str,
     enters: bool,

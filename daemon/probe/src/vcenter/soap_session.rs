@@ -12,7 +12,7 @@ use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Timeout for one response.
@@ -85,7 +85,7 @@ pub fn object_reference_xml(element: &str, (kind, id): (&str, &str)) -> String {
 impl VcenterSession {
     /// Logs in. If no key is pinned yet, sends the password only if `trust_on_first_use` is set.
     pub async fn log_in(
-        target: &ProbeTarget,
+        target: &DeviceConnectionTarget,
         logins: &DeviceCredentials,
         trust_on_first_use: bool,
     ) -> Result<VcenterSession, DeviceCheckFailure> {

@@ -8,7 +8,7 @@ impl RaftNode {
     /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
     /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
     /// new timeout, because two nodes with the same fixed timeout would split the vote forever.
-    pub(super) fn tick_raft(&mut self) {
+    pub(super) fn tick_with_seeded_timeout(&mut self) {
         let ticks = self.settings.election_timeout_ticks(self.elections);
         self.raw.raft.set_randomized_election_timeout(ticks);
         if self.is_installing_snapshot() {

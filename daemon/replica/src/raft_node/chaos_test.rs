@@ -334,15 +334,15 @@ fn three_nodes_agree_whatever_happens_to_disks_and_network() {
     let mut installs = 0;
     let mut terms = 0;
     for seed in 0..24 {
-        let mut world = ChaosCluster::new(seed);
+        let mut environment = ChaosCluster::new(seed);
         for _ in 0..8000 {
-            world.run_random_event();
+            environment.run_random_event();
         }
-        world.heal_and_assert_converged();
-        acknowledged += world.oracle.acknowledged;
-        reads += world.oracle.reads_answered;
-        installs += world.oracle.installs;
-        terms += world.oracle.leaders.len();
+        environment.heal_and_assert_converged();
+        acknowledged += environment.oracle.acknowledged;
+        reads += environment.oracle.reads_answered;
+        installs += environment.oracle.installs;
+        terms += environment.oracle.leaders.len();
     }
     // Check that the runs had enough activity to be meaningful.
     let happened = (acknowledged, reads, installs, terms);

@@ -13,7 +13,7 @@ use raft::eraftpb;
 ///
 /// A torn write may persist both changes but lose the commit index. Without this inference, the
 /// node could campaign with the old membership and be elected alongside the current leader.
-pub(super) fn inferred_commit_index(entries: &[RaftLogEntry]) -> u64 {
+pub(super) fn commit_index_from_conf_changes(entries: &[RaftLogEntry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)
 }
@@ -25,7 +25,7 @@ impl RaftNode {
         if committed.is_empty() {
             return;
         }
-        let entries: Vec<_> = committed.iter().map(memory_storage::from_raft_entry).collect();
+        let entries: Vec<_> = committed.iter().map(memory_storage::entry_from_eraftpb).collect();
         let awaited_batch = match committed.iter().any(memory_storage::is_conf_change) {
             true => self.unpersisted.back().map(|newest| newest.group),
             false => self.held_entries.back().map(|(group, _)| *group),
@@ -38,7 +38,7 @@ impl RaftNode {
 
     /// Emits the committed entries that were held back until a log write batch numbered `group` or
     /// lower was persisted.
-    pub(super) fn emit_deferred_entries(&mut self, group: u64) {
+    pub(super) fn emit_deferred_committed_entries(&mut self, group: u64) {
         while self.held_entries.front().is_some_and(|(waits, _)| *waits <= group) {
             if let Some((_, entries)) = self.held_entries.pop_front() {
                 self.emit_committed_entries(entries);

@@ -14,7 +14,7 @@ impl RaftNode {
     }
 
     /// Updates the stall state from how long the oldest pending batch has waited for the disk.
-    pub(super) fn check_disk_stall(&mut self) {
+    pub(super) fn update_disk_stall_state(&mut self) {
         let since = self.unpersisted.front().map_or(self.ticks, |oldest| oldest.since);
         let is_stalled = self.ticks - since >= self.settings.stall_ticks;
         if is_stalled != self.is_stalled {

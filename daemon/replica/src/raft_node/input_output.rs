@@ -78,9 +78,10 @@ pub enum RaftNodeInput {
         /// Raft id of the next leader.
         to: Option<u64>,
     },
-    /// Sends the commit index to a member that lacks it. See [`RaftNode::peers_lacking_commit`].
+    /// Sends the commit index to a member that lacks it. See
+    /// [`RaftNode::peers_needing_commit_index`].
     ///
-    /// [`RaftNode::peers_lacking_commit`]: crate::RaftNode::peers_lacking_commit
+    /// [`RaftNode::peers_needing_commit_index`]: crate::RaftNode::peers_needing_commit_index
     SendCommit {
         /// Raft id of the member that receives the commit index.
         to: u64,

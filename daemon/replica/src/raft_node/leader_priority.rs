@@ -30,7 +30,7 @@ impl RaftNode {
     /// Passes a message to raft. This node's leader priority is ignored for a vote request in two
     /// cases: the request belongs to a leadership transfer, or the candidate's log ends in a later
     /// term than this node's log.
-    pub(super) fn step_with_vote_priority(&mut self, message: Message) -> raft::Result<()> {
+    pub(super) fn step_with_priority_exemptions(&mut self, message: Message) -> raft::Result<()> {
         let kind = message.get_msg_type();
         let is_vote_request =
             matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);

@@ -34,7 +34,7 @@ impl InMemoryRaftStorage {
     ) -> InMemoryRaftStorage {
         InMemoryRaftStorage {
             floor,
-            entries: entries.iter().map(to_raft_entry).collect(),
+            entries: entries.iter().map(entry_to_eraftpb).collect(),
             hard_state,
             membership,
             snapshot: eraftpb::Snapshot::default(),
@@ -174,7 +174,7 @@ impl Storage for InMemoryRaftStorage {
 /// An entry's overhead in a message: tags, index, term.
 const ENTRY_OVERHEAD: u64 = 24;
 
-pub(super) fn to_raft_entry(entry: &RaftLogEntry) -> eraftpb::Entry {
+pub(super) fn entry_to_eraftpb(entry: &RaftLogEntry) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     (raft.index, raft.term) = (entry.index, entry.term);
     raft.data = entry.payload.clone();
@@ -184,7 +184,7 @@ pub(super) fn to_raft_entry(entry: &RaftLogEntry) -> eraftpb::Entry {
     raft
 }
 
-pub(super) fn from_raft_entry(entry: &eraftpb::Entry) -> RaftLogEntry {
+pub(super) fn entry_from_eraftpb(entry: &eraftpb::Entry) -> RaftLogEntry {
     let kind = match entry.get_entry_type() {
         eraftpb::EntryType::EntryConfChangeV2 => EntryKind::Conf,
         eraftpb::EntryType::EntryConfChange => {

@@ -15,14 +15,14 @@ use raft::{ProgressState, StateRole};
 impl RaftNode {
     /// Whether the caller should submit proposals. Returns false on a leader whose previous
     /// proposals are not committed yet.
-    pub fn accepts_proposals(&self) -> bool {
+    pub fn is_ready_for_proposal_batch(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         !self.is_leader() || log.committed >= self.last_proposed.min(log.last_index())
     }
 
     /// The followers that have stored entries which are now committed, but have not yet been sent a
     /// commit index that covers them.
-    pub fn peers_lacking_commit(&self) -> impl Iterator<Item = u64> {
+    pub fn peers_needing_commit_index(&self) -> impl Iterator<Item = u64> {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         let members = raft.prs().iter().filter(move |(id, _)| leads && **id != raft.id);
@@ -71,14 +71,14 @@ mod tests {
         let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
         let leader = bus.tick_until_elected();
         let follower = leader % 3 + 1;
-        assert!(bus.nodes[&leader].accepts_proposals());
-        assert!(bus.nodes[&follower].accepts_proposals(), "it refuses them at once");
+        assert!(bus.nodes[&leader].is_ready_for_proposal_batch());
+        assert!(bus.nodes[&follower].is_ready_for_proposal_batch(), "it refuses them at once");
         let outputs = bus.nodes.get_mut(&leader).unwrap().step(propose(1, "a"));
-        assert!(!bus.nodes[&leader].accepts_proposals());
+        assert!(!bus.nodes[&leader].is_ready_for_proposal_batch());
         let mut queue = VecDeque::new();
         outputs.iter().for_each(|output| bus.handle_output(leader, output, &mut queue));
         bus.process_queue(queue);
-        assert!(bus.nodes[&leader].accepts_proposals());
+        assert!(bus.nodes[&leader].is_ready_for_proposal_batch());
     }
 
     #[test]
@@ -87,7 +87,7 @@ mod tests {
         let leader = bus.tick_until_elected();
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         let lagging = |bus: &RaftTestNetwork| {
-            let mut ids: Vec<u64> = bus.nodes[&leader].peers_lacking_commit().collect();
+            let mut ids: Vec<u64> = bus.nodes[&leader].peers_needing_commit_index().collect();
             ids.sort_unstable();
             ids
         };

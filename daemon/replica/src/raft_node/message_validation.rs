@@ -3,7 +3,7 @@
 //! The functions are pure, and [`super::RaftNode`] calls them for every message. The caller has
 //! already authenticated the sender.
 
-use crate::membership::decode_change;
+use crate::membership::decode_member_change;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{RaftLog, Storage};
 
@@ -63,7 +63,7 @@ pub(super) fn validate_message(
             && entry.term != 0
             && entry.term <= message.term;
         let conf = entry.get_entry_type() == EntryType::EntryConfChangeV2;
-        if !readable || (conf && decode_change(&entry.data).is_err()) {
+        if !readable || (conf && decode_member_change(&entry.data).is_err()) {
             return Err("its entries are not such as a leader sends");
         }
     }
@@ -72,7 +72,7 @@ pub(super) fn validate_message(
 
 /// Returns the first index at which a leader's append conflicts with a locally committed entry.
 /// Raft would keep its own entry and silently reject all later appends.
-pub(super) fn find_committed_conflict(
+pub(super) fn find_conflict_with_committed(
     append: &Message,
     log: &RaftLog<impl Storage>,
 ) -> Option<u64> {

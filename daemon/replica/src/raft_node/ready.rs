@@ -30,7 +30,7 @@ impl RaftNode {
         // 3. Append the new entries to the in-memory storage. Raft expects to find them there from
         // `advance_append_async` on.
         let entries = ready.take_entries();
-        batch.entries = entries.iter().map(memory_storage::from_raft_entry).collect();
+        batch.entries = entries.iter().map(memory_storage::entry_from_eraftpb).collect();
         self.raw.mut_store().append(entries);
         // 4. The hard state. If only its commit index changed, the write can wait.
         if let Some(state) = ready.hs() {

@@ -140,7 +140,7 @@ fn own_host_names(engine: &Engine) -> Vec<String> {
 
 /// Whether the certificate omits one of `hosts`. Clients that connect to an omitted host would
 /// reject the certificate.
-fn certificate_lacks_any_host(certificate: &CertSummary, hosts: &[String]) -> bool {
+fn certificate_misses_some_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     hosts.iter().any(|host| {
         let name = match host.parse::<IpAddr>() {
             // A wildcard listen address never appears in a certificate.
@@ -157,7 +157,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
         |name| ca::read_certificate(&engine.data, name).map_err(NodeCertRenewalError::Certificate);
     let old = parse_first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
     let hosts = own_host_names(engine);
-    if !ca::is_renewal_due(&old, wall_now()) && !certificate_lacks_any_host(&old, &hosts) {
+    if !ca::is_renewal_due(&old, wall_now()) && !certificate_misses_some_host(&old, &hosts) {
         return Ok(());
     }
     ensure_clock_trusted(engine)?;
@@ -198,7 +198,10 @@ fn ensure_clock_trusted(engine: &Engine) -> Result<(), NodeCertRenewalError> {
 /// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
 /// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
 /// corrected.
-fn ensure_ca_already_valid(authority: &CertSummary, now: Time) -> Result<(), NodeCertRenewalError> {
+fn ensure_not_before_ca_validity(
+    authority: &CertSummary,
+    now: Time,
+) -> Result<(), NodeCertRenewalError> {
     match now < authority.not_before {
         true => Err(NodeCertRenewalError::ClockBehind(authority.not_before)),
         false => Ok(()),
@@ -242,7 +245,7 @@ pub fn issue_member_certificate(
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let ca = ca.map_err(NodeCertRenewalError::Certificate)?;
     let now = wall_now();
-    ensure_ca_already_valid(&parse_first_certificate(&ca, "authority's")?, now)?;
+    ensure_not_before_ca_validity(&parse_first_certificate(&ca, "authority's")?, now)?;
     let authority =
         CertificateAuthority::new(&ca, key).map_err(NodeCertRenewalError::Certificate)?;
     authority
@@ -286,8 +289,9 @@ mod tests {
     #[test]
     fn a_clock_from_before_the_authority_signs_nothing() {
         let authority = parse_first_certificate(&Pki::new().ca, "authority's").expect("it is read");
-        assert!(ensure_ca_already_valid(&authority, NOW).is_ok());
-        let found = ensure_ca_already_valid(&authority, Time(authority.not_before.0 - 1_000_000));
+        assert!(ensure_not_before_ca_validity(&authority, NOW).is_ok());
+        let found =
+            ensure_not_before_ca_validity(&authority, Time(authority.not_before.0 - 1_000_000));
         let Err(NodeCertRenewalError::ClockBehind(begin)) = found else { panic!("it is signed") };
         assert_eq!(begin, authority.not_before);
     }
@@ -296,8 +300,9 @@ mod tests {
     fn a_node_that_moved_needs_a_certificate_for_its_new_address() {
         let certificate =
             parse_first_certificate(&Pki::new().node_certificate(), "present").expect("it is read");
-        let lacks =
-            |hosts: [&str; 3]| certificate_lacks_any_host(&certificate, &hosts.map(str::to_owned));
+        let lacks = |hosts: [&str; 3]| {
+            certificate_misses_some_host(&certificate, &hosts.map(str::to_owned))
+        };
         assert!(!lacks(["0.0.0.0", "0:0::1", "N11.example"]) && !lacks(["127.0.0.11"; 3]));
         assert!(lacks(["127.0.0.11", "10.0.0.12", "::1"]) && lacks(["n12.example"; 3]));
     }

@@ -5,7 +5,7 @@
 
 use crate::engine::Engine;
 use crate::local::ca;
-use crate::local::cert_parsing::{self, CertError, CertSummary, CertificateTrustAnchor};
+use crate::local::cert_parsing::{self, CertError, CertSummary, TrustAnchorPolicy};
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::secret_wrapper::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -23,7 +23,7 @@ use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 const WARN_DAYS: i64 = 30;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ServedCertificateError {
+pub enum ClientListenerTlsLoadError {
     /// A file could not be read.
     #[error("the node's certificates cannot be read")]
     Read(#[source] ca::CaError),
@@ -40,7 +40,7 @@ pub enum ServedCertificateError {
 
 /// The TLS certificate that is presented to clients, loaded from the replicated state and the data
 /// directory.
-pub struct ServedCertificate {
+pub struct ClientListenerTlsMaterial {
     /// The chain, PEM.
     pub chain: String,
     /// The private key, PEM.
@@ -60,14 +60,15 @@ pub fn select_certificate(
     data: &Path,
     keys: &NodeKeys,
     state: &State,
-) -> Result<ServedCertificate, ServedCertificateError> {
+) -> Result<ClientListenerTlsMaterial, ClientListenerTlsLoadError> {
     let text = |name: &str| {
         state
             .config
             .redacted_value(&path(&["ssl", name]))
             .and_then(|v| v.as_str().map(str::to_owned))
     };
-    let own = |name: &str| ca::read_certificate(data, name).map_err(ServedCertificateError::Read);
+    let own =
+        |name: &str| ca::read_certificate(data, name).map_err(ClientListenerTlsLoadError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
     let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
     let key = match sealed
@@ -77,7 +78,7 @@ pub fn select_certificate(
     {
         // A node that was offline during a key rotation must still start, or it could never fetch
         // the new key.
-        Some(Err(ServedCertificateError::Open(NodeKeyError::UnknownKey(number)))) => {
+        Some(Err(ClientListenerTlsLoadError::Open(NodeKeyError::UnknownKey(number)))) => {
             let shown = "the node's own certificate is shown";
             tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
             None
@@ -101,14 +102,14 @@ pub fn select_certificate(
         "optional" => ClientCertMode::Optional,
         _ => ClientCertMode::None,
     };
-    Ok(ServedCertificate { chain, key, client_authorities, mode })
+    Ok(ClientListenerTlsMaterial { chain, key, client_authorities, mode })
 }
 
 fn decrypt_private_key(
     keys: &NodeKeys,
     sealed: &str,
-) -> Result<Secret<String>, ServedCertificateError> {
-    let opened = keys.cluster.open(sealed).map_err(ServedCertificateError::Open)?;
+) -> Result<Secret<String>, ClientListenerTlsLoadError> {
+    let opened = keys.cluster.open(sealed).map_err(ClientListenerTlsLoadError::Open)?;
     // The encrypted value is canonical JSON, so the string has quotes.
     let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
     Ok(Secret::new(text))
@@ -117,59 +118,65 @@ fn decrypt_private_key(
 type TlsMaterial =
     (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
-fn parse_tls_material(serving: &ServedCertificate) -> Result<TlsMaterial, ServedCertificateError> {
+fn parse_tls_material(
+    serving: &ClientListenerTlsMaterial,
+) -> Result<TlsMaterial, ClientListenerTlsLoadError> {
     let chain = cert_parsing::chain_from_pem(&serving.chain, "cert");
     let authorities = cert_parsing::chain_from_pem(&serving.client_authorities, "ca");
-    let key =
-        cert_parsing::parse_private_key(&serving.key).map_err(ServedCertificateError::Malformed)?;
+    let key = cert_parsing::parse_private_key(&serving.key)
+        .map_err(ClientListenerTlsLoadError::Malformed)?;
     Ok((
-        chain.map_err(ServedCertificateError::Malformed)?,
+        chain.map_err(ClientListenerTlsLoadError::Malformed)?,
         key,
-        authorities.map_err(ServedCertificateError::Malformed)?,
+        authorities.map_err(ClientListenerTlsLoadError::Malformed)?,
     ))
 }
 
 /// Builds the TLS configuration for `state`.
 ///
 /// # Errors
-/// See [`ServedCertificateError`].
+/// See [`ClientListenerTlsLoadError`].
 pub fn build_tls_config(
     data: &Path,
     keys: &NodeKeys,
     state: &State,
-) -> Result<Arc<ClientListenerTlsConfig>, ServedCertificateError> {
+) -> Result<Arc<ClientListenerTlsConfig>, ClientListenerTlsLoadError> {
     let serving = select_certificate(data, keys, state)?;
     let (chain, key, authorities) = parse_tls_material(&serving)?;
     let tls = ClientListenerTlsConfig::new(chain, key, &authorities, serving.mode);
-    let tls = tls.map_err(ServedCertificateError::Serve)?;
-    set_certificate_for_joiners(data, keys, &tls)?;
+    let tls = tls.map_err(ClientListenerTlsLoadError::Serve)?;
+    set_cert_for_joining_nodes(data, keys, &tls)?;
     Ok(Arc::new(tls))
 }
 
 /// Serves the node's own certificate, with its CA certificate, to joining nodes.
-fn set_certificate_for_joiners(
+fn set_cert_for_joining_nodes(
     data: &Path,
     keys: &NodeKeys,
     tls: &ClientListenerTlsConfig,
-) -> Result<(), ServedCertificateError> {
-    let own = |name: &str| ca::read_certificate(data, name).map_err(ServedCertificateError::Read);
+) -> Result<(), ClientListenerTlsLoadError> {
+    let own =
+        |name: &str| ca::read_certificate(data, name).map_err(ClientListenerTlsLoadError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
-    let own = ServedCertificate {
+    let own = ClientListenerTlsMaterial {
         chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
         key: Secret::new(keys.node_key.expose().clone()),
         client_authorities: authority,
         mode: ClientCertMode::None,
     };
     let (chain, key, _) = parse_tls_material(&own)?;
-    tls.set_join_chain(chain, key).map_err(ServedCertificateError::Serve)
+    tls.set_join_certificate_chain(chain, key).map_err(ClientListenerTlsLoadError::Serve)
 }
 
-fn switch_served_certificate(engine: &Engine, state: &State) -> Result<(), ServedCertificateError> {
+fn switch_served_certificate(
+    engine: &Engine,
+    state: &State,
+) -> Result<(), ClientListenerTlsLoadError> {
     let serving = select_certificate(&engine.data, &engine.keys, state)?;
     let (chain, key, authorities) = parse_tls_material(&serving)?;
     let replaced = engine.tls.replace_config(chain, key, &authorities, serving.mode);
-    replaced.map_err(ServedCertificateError::Serve)?;
-    set_certificate_for_joiners(&engine.data, &engine.keys, &engine.tls)
+    replaced.map_err(ClientListenerTlsLoadError::Serve)?;
+    set_cert_for_joining_nodes(&engine.data, &engine.keys, &engine.tls)
 }
 
 /// Reloads the served certificates from the latest State and the files. Call it after a certificate
@@ -190,8 +197,10 @@ fn ssl_section_revision(state: &State) -> Option<u64> {
 /// snapshot, which may be older than the log.
 ///
 /// # Errors
-/// See [`ServedCertificateError`].
-pub fn serve_latest_certificates(engine: &Engine) -> Result<Option<u64>, ServedCertificateError> {
+/// See [`ClientListenerTlsLoadError`].
+pub fn serve_latest_certificates(
+    engine: &Engine,
+) -> Result<Option<u64>, ClientListenerTlsLoadError> {
     let state = engine.applied.state();
     switch_served_certificate(engine, &state)?;
     Ok(ssl_section_revision(&state))
@@ -253,16 +262,16 @@ pub fn validate_certificate(
     let check =
         |anchor| cert_parsing::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
-        (Some(false), _) => CertificateTrustAnchor::Unchecked,
-        (_, Some(ca)) => CertificateTrustAnchor::Authority(ca),
-        (_, None) => CertificateTrustAnchor::Last,
+        (Some(false), _) => TrustAnchorPolicy::Unchecked,
+        (_, Some(ca)) => TrustAnchorPolicy::Authority(ca),
+        (_, None) => TrustAnchorPolicy::Last,
     };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
-    let of_own = own_ca.as_deref().map(|ca| check(CertificateTrustAnchor::Authority(ca)));
+    let of_own = own_ca.as_deref().map(|ca| check(TrustAnchorPolicy::Authority(ca)));
     let is_own = matches!(of_own, Some(Ok(_)));
     let summary = match check(anchor) {
         Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
-            check(CertificateTrustAnchor::Unchecked)
+            check(TrustAnchorPolicy::Unchecked)
         }
         checked => checked,
     };
@@ -398,7 +407,7 @@ fn uncovered_hosts_warning(state: &State) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::keys::ClusterKeys;
+    use crate::local::keys::ClusterKeyRingHandle;
     use tiebeam_core::fixture;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
@@ -410,13 +419,13 @@ mod tests {
         for name in [ca::CA_CERTIFICATE, ca::NODE_CERTIFICATE] {
             ca::write_certificate(data, name, name).unwrap();
         }
-        let newer = ClusterKeys::generate().unwrap().generate_next(1).unwrap();
+        let newer = ClusterKeyRingHandle::generate().unwrap().generate_next(1).unwrap();
         let mut state = fixture::single_node_state();
         let set = |state: &mut State, name: &str, value: Value| {
             state.config = state.config.set(&path(&["ssl", name]), &value, 2).unwrap();
         };
         set(&mut state, "certificate", json!("theirs"));
-        let key = |keys: &ClusterKeys| {
+        let key = |keys: &ClusterKeyRingHandle| {
             config_tree::encode_sealed_secret(&keys.seal(b"\"secret\"").unwrap(), "digest")
         };
         set(&mut state, "key", key(&newer));

@@ -5,7 +5,7 @@
 //! Sizes are compared first, so that missing files are fetched at once after a start. A file is
 //! hashed once after a start, after each change, and once a day.
 
-use super::bucket_sync::{self, bucket_folder, needs_folder_copy};
+use super::bucket_sync::{self, bucket_folder, needs_bucket_directory_copy};
 use crate::engine::Engine;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(3);
 const SCAN_INTERVAL_PER_FILE: Duration = Duration::from_millis(2);
 const REHASH_INTERVAL: Duration = Duration::from_secs(86_400);
 
-fn queue_files_that_differ(
+fn queue_mismatched_files(
     engine: &Engine,
     state: &State,
     is_right: impl Fn(&str, &BucketFile) -> bool,
@@ -53,16 +53,19 @@ fn scan(engine: &Engine) {
     engine.pending_files.queue_paths(failed);
     let store = &engine.file_store;
     let copy = |path: &str| {
-        folder.as_ref().filter(|_| needs_folder_copy(path)).map(|it| it.copy_path(path))
+        folder
+            .as_ref()
+            .filter(|_| needs_bucket_directory_copy(path))
+            .map(|it| it.path_of_copy(path))
     };
-    queue_files_that_differ(engine, &state, |path, file| {
+    queue_mismatched_files(engine, &state, |path, file| {
         store.file_size(&file.sha256.to_string()) == Some(file.bytes)
             && copy(path).is_none_or(|copy| copy.metadata().is_ok_and(|it| it.len() == file.bytes))
     });
     if let Some(folder) = &folder {
         queue_orphaned_copies(engine, &state, folder);
     }
-    queue_files_that_differ(engine, &state, |path, file| {
+    queue_mismatched_files(engine, &state, |path, file| {
         let digest = file.sha256.to_string();
         store.has_intact_file(&digest)
             && copy(path).is_none_or(|copy| store.verified.is_intact(&copy, &digest))

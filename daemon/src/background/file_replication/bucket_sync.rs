@@ -7,7 +7,7 @@
 use super::fetch::{self, FILE_ROUTE, FileReplicationError};
 use crate::cluster::lock;
 use crate::engine::Engine;
-use crate::engine::bucket_sync_queue::FileSyncFailure;
+use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ pub fn bucket_folder(engine: &Engine) -> Option<BucketCopyDirectory> {
 
 /// Whether the bucket file at `path` should have a copy in `files.folder`. Only plug-in archives
 /// get none.
-pub(super) fn needs_folder_copy(path: &str) -> bool {
+pub(super) fn needs_bucket_directory_copy(path: &str) -> bool {
     bucket_files::bucket_of(path) != PLUGIN_BUCKET
 }
 
@@ -58,7 +58,10 @@ fn remove_outdated_copies(
     let mut result = Ok(());
     folder.for_each_copy(bucket, &mut |path| {
         let is_current = state.files.get(path).is_some_and(|file| {
-            engine.file_store.verified.is_intact(&folder.copy_path(path), &file.sha256.to_string())
+            engine
+                .file_store
+                .verified
+                .is_intact(&folder.path_of_copy(path), &file.sha256.to_string())
         });
         if !is_current && result.is_ok() {
             result = folder.remove_copy(path);
@@ -86,18 +89,18 @@ pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
     result
 }
 
-fn expected_file_content(engine: &Engine, path: &str) -> Option<FileDigestAndSize> {
+fn expected_digest_and_size(engine: &Engine, path: &str) -> Option<FileDigestAndSize> {
     engine.applied.state().files.get(path).map(BucketFile::content)
 }
 
-fn write_folder_copy(
+fn write_bucket_directory_copy(
     engine: &Engine,
     folder: &BucketCopyDirectory,
     path: &str,
     content: FileDigestAndSize,
 ) -> io::Result<()> {
     let digest = content.sha256.to_string();
-    let target = folder.copy_path(path);
+    let target = folder.path_of_copy(path);
     let has_same_size = target.metadata().is_ok_and(|found| found.len() == content.bytes);
     if has_same_size && engine.file_store.verified.is_intact(&target, &digest) {
         return Ok(());
@@ -106,7 +109,7 @@ fn write_folder_copy(
         sync_bucket_directories(engine)?;
     }
     if !engine.space.has_room_for(
-        &folder.copy_path(""),
+        &folder.path_of_copy(""),
         content.bytes,
         &engine.settings.load().disk,
     ) {
@@ -116,7 +119,7 @@ fn write_folder_copy(
     let _guard = lock(&FOLDER_LOCK);
     // Install the copy only if the file is still listed with this content. Any change has queued
     // the path again.
-    if expected_file_content(engine, path) == Some(content) {
+    if expected_digest_and_size(engine, path) == Some(content) {
         folder.rename_staged_copy(&staged, path)?;
         engine.file_store.verified.mark_intact(&target, &digest);
     }
@@ -126,7 +129,7 @@ fn write_folder_copy(
 fn remove_copy(engine: &Engine, folder: &BucketCopyDirectory, path: &str) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
     let is_ours = folder.has_bucket(bucket_files::bucket_of(path));
-    match expected_file_content(engine, path) {
+    match expected_digest_and_size(engine, path) {
         None if is_ours => folder.remove_copy(path),
         _ => Ok(()),
     }
@@ -136,17 +139,17 @@ async fn fetch_or_remove_file(
     engine: &Arc<Engine>,
     path: &Arc<str>,
 ) -> Result<(), FileReplicationError> {
-    let content = expected_file_content(engine, path);
+    let content = expected_digest_and_size(engine, path);
     if let Some(content) = content {
         fetch::fetch_file_if_missing(engine, content, FILE_ROUTE, None).await?;
     }
-    let Some(folder) = bucket_folder(engine).filter(|_| needs_folder_copy(path)) else {
+    let Some(folder) = bucket_folder(engine).filter(|_| needs_bucket_directory_copy(path)) else {
         return Ok(());
     };
     let engine = engine.clone();
     let path = path.clone();
     let updated = tokio::task::spawn_blocking(move || match content {
-        Some(content) => write_folder_copy(&engine, &folder, &path, content),
+        Some(content) => write_bucket_directory_copy(&engine, &folder, &path, content),
         None => remove_copy(&engine, &folder, &path),
     });
     updated.await.map_err(io::Error::from).flatten().map_err(FileReplicationError::Write)
@@ -166,8 +169,8 @@ pub async fn sync_path(engine: Arc<Engine>, path: Arc<str>) {
         return;
     }
     let failure = fetch_or_remove_file(&engine, &path).await.err().map(|error| match error {
-        FileReplicationError::Missing => FileSyncFailure::Missing,
-        other => FileSyncFailure::Local(other.to_string()),
+        FileReplicationError::Missing => BucketFileSyncFailure::Missing,
+        other => BucketFileSyncFailure::Local(other.to_string()),
     });
     let mut pending = engine.pending_files.lock();
     let before = pending.failures.remove(&path);

@@ -20,16 +20,15 @@ const GRACE: Duration = Duration::from_secs(2 * 3600);
 const GRACE_ON_FULL_DISK: Duration = Duration::from_secs(600);
 
 /// The current configuration, and those that running jobs began with.
-fn current_and_job_configs(state: &State) -> impl Iterator<Item = &ConfigTree> {
+fn configs_in_use(state: &State) -> impl Iterator<Item = &ConfigTree> {
     std::iter::once(&state.config).chain(state.bases.values().map(|(_, base)| base))
 }
 
 /// The sorted digests of all bucket files, firmware images and plug-in archives that the replicated
 /// state references.
 fn referenced_digests(state: &State) -> Vec<FileDigest> {
-    let archives =
-        current_and_job_configs(state).flat_map(plugin_archives).map(|archive| archive.sha256);
-    let images = current_and_job_configs(state).flat_map(images_from_config);
+    let archives = configs_in_use(state).flat_map(plugin_archives).map(|archive| archive.sha256);
+    let images = configs_in_use(state).flat_map(images_from_config);
     let images = images.filter_map(|(_, image)| FileDigest::parse(&image.file.sha256));
     let mut digests =
         Vec::from_iter(state.files.values().map(|file| file.sha256).chain(images).chain(archives));
@@ -45,7 +44,7 @@ fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
     let Some(folder) = folder else { return Ok(()) };
     let is_version_used = |name: &str| {
         let state = engine.applied.state();
-        let mut archives = current_and_job_configs(&state).flat_map(plugin_archives);
+        let mut archives = configs_in_use(&state).flat_map(plugin_archives);
         archives.any(|archive| archive.sha256.to_string() == name) || folder.has_job_dirs()
     };
     folder.remove_unused(is_version_used, |job| is_job_archived(&engine.applied.state(), job))

@@ -40,7 +40,7 @@ pub struct BucketFileSyncRequest {
     pub job: String,
 }
 
-async fn ask_member_to_store(
+async fn ask_member_to_store_file(
     engine: Arc<Engine>,
     member: u64,
     content: FileDigestAndSize,
@@ -63,7 +63,7 @@ pub async fn store_on_majority(
     let voters = Vec::from_iter(state.voters().map(|(_, voter)| voter.raft_id));
     let mut lacking = voters.len() / 2 + 1 - usize::from(voters.contains(&own));
     let ask = |member: u64| {
-        let task = tokio::spawn(ask_member_to_store(engine.clone(), member, content));
+        let task = tokio::spawn(ask_member_to_store_file(engine.clone(), member, content));
         async move { (member, task.await.unwrap_or(Err(PeerRpcError::Timeout))) }
     };
     let mut asked = FuturesUnordered::from_iter(voters.into_iter().filter(|v| *v != own).map(ask));
@@ -95,7 +95,7 @@ pub async fn store_on_majority(
 
 /// Waits until this node has applied the request's job, and then syncs the request's path to disk.
 /// A node that is still catching up returns at once, and syncs the path later.
-pub async fn sync_path_after_job(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
+pub async fn sync_path_once_job_applied(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
     if !engine.cluster.is_caught_up() {
         return;
     }
@@ -125,7 +125,7 @@ async fn wait_until_member_unresponsive(engine: &Engine, member: u64) {
 
 /// Waits until every responding member has synced the changed bucket file to its disk. The other
 /// members sync it when they are back.
-pub async fn sync_on_online_members(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
+pub async fn sync_file_on_online_members(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
     let body = json!(request).to_string();
     let ask = async |member: u64| {
         let request = peer_rpc::build_post_request("/file-copy".to_owned(), body.clone());
@@ -136,6 +136,6 @@ pub async fn sync_on_online_members(engine: &Arc<Engine>, request: &BucketFileSy
     };
     let others =
         futures_util::future::join_all(engine.cluster.other_members().into_iter().map(ask));
-    let all = futures_util::future::join(sync_path_after_job(engine, request), others);
+    let all = futures_util::future::join(sync_path_once_job_applied(engine, request), others);
     let _ = tokio::time::timeout(COPY_WAIT, all).await;
 }

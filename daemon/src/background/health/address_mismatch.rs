@@ -6,7 +6,7 @@ use tiebeam_core::State;
 
 /// Describes each node address in the cluster configuration that contradicts this node's local
 /// settings file.
-pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
+pub fn address_mismatch_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
     let configured = |node: u32| {
         state.config.get_by_segments(&["nodes", &node.to_string()])?.string_field("address")
     };

@@ -2,7 +2,7 @@
 //! name no bucket and no file.
 
 use crate::engine::Engine;
-use crate::engine::bucket_sync_queue::FileSyncFailure;
+use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 
 pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
     let pending = engine.pending_files.lock();
@@ -15,8 +15,8 @@ pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
         ));
     }
     let local = pending.failures.values().find_map(|failure| match failure {
-        FileSyncFailure::Missing => None,
-        FileSyncFailure::Local(why) => Some(why),
+        BucketFileSyncFailure::Missing => None,
+        BucketFileSyncFailure::Local(why) => Some(why),
     });
     if let Some(why) = &pending.folder_error {
         problems.push(format!("files.folder cannot be used: {why}"));

@@ -64,7 +64,7 @@ fn database_health_gauges(health: &DatabaseHealth) -> [GaugeSample; 5] {
     let has_standbys = config.active.len() + config.vacancies > 1;
     let wants_failover = config.running && has_standbys && health.database.is_synchronous();
     let is_writable = health.run_state() == DatabaseRunState::Running;
-    let is_unarchived = config.running && health.archive_problem().is_some();
+    let is_unarchived = config.running && health.wal_archiving_problem().is_some();
     [
         ("archive_failing", "Whether it has backups, and its WAL is not archived", is_unarchived),
         ("wanted", "Whether the database should run", config.running),

@@ -13,7 +13,7 @@ const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
 /// responds, and it is the best state that a device with only a BMC can reach.
 const DOWN_STATES: [&str; 3] = ["off", "hung", "unknown"];
 
-pub(super) fn add_master_gauges(engine: &Engine, gauges: &mut LabelledGauges) {
+pub(super) fn add_master_only_gauges(engine: &Engine, gauges: &mut LabelledGauges) {
     if !engine.is_master() {
         return;
     }

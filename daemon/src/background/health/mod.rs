@@ -65,7 +65,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         "history": {
             "oldest": engine.history.oldest_index(),
             "newest": engine.history.newest_index(),
-            "whole_from": engine.history.first_contiguous_index(),
+            "whole_from": engine.history.contiguous_tail_start_index(),
             "missing": engine.history.missing_record_count(),
             "durable": engine.history_thread.metrics().durable.load(Relaxed),
             "lag_records": lag_records,
@@ -170,7 +170,7 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     if holders > 0 {
         add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
     }
-    let retention = crate::background::history_retention::size_warning(engine);
+    let retention = crate::background::history_retention::history_size_warning(engine);
     retention.into_iter().for_each(|text| add("history_size", text));
     config_size_problem(&state).into_iter().for_each(|text| add("configuration_size", text));
     let certificates =
@@ -213,7 +213,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
             "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
         );
     }
-    if !engine.observations.is_durable() {
+    if !engine.observations.last_write_succeeded() {
         let text = "what this node sees is in memory only: the file `notices` cannot be written";
         add("notices", text.to_owned());
     }
@@ -221,7 +221,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let state = engine.applied.state();
     let node = engine.identity.node_id;
     let settings = engine.settings.load();
-    address_mismatch::address_problems(&state, node, &settings)
+    address_mismatch::address_mismatch_problems(&state, node, &settings)
         .into_iter()
         .for_each(|text| add("address", text));
     database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
@@ -318,7 +318,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
         .iter()
         .map(|problem| json!({"file": problem.path.display().to_string(), "what": problem.what}))
         .collect();
-    let begins = is_oldest_record_chained(engine, &chain);
+    let begins = is_oldest_record_link_valid(engine, &chain);
     if !begins {
         let what = format!("record {} does not follow what was cut", chain.floor_index);
         problems.push(json!({"file": engine.history.folder().display().to_string(), "what": what}));
@@ -353,7 +353,7 @@ pub fn expected_digest_chain_bounds(chain: &HistoryChainEnds) -> HistoryDigestCh
 
 /// Whether the oldest retained record (the retention floor) links to the hash of its deleted
 /// predecessor. The replicated state saves that hash when the history is truncated.
-fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChainEnds) -> bool {
+fn is_oldest_record_link_valid(engine: &Engine, chain: &HistoryChainEnds) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1
         || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(is_linked))

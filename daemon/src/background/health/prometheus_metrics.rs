@@ -57,7 +57,7 @@ pub fn render_metrics(engine: &Engine) -> String {
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     labelled.set("build_info", "Always 1; the label has the version", &version, 1);
     database_metrics::add_database_gauges(engine, &mut labelled);
-    device_and_feed_metrics::add_master_gauges(engine, &mut labelled);
+    device_and_feed_metrics::add_master_only_gauges(engine, &mut labelled);
     labelled.register_in(&mut registry);
     let mut text = String::new();
     match encode(&mut text, &registry) {
@@ -200,7 +200,7 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         (
             "history_whole_from",
             "Oldest record without a gap above it",
-            engine.history.first_contiguous_index(),
+            engine.history.contiguous_tail_start_index(),
         ),
         (
             "blobs_short",

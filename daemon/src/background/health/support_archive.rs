@@ -85,7 +85,7 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFi
 
 /// Returns the records of all jobs that overlap the period, one per line and newest first. An
 /// unreadable record is replaced by a line with the error.
-fn records_in_period(history: &History, from: Time, to: Time) -> String {
+fn job_records_in_period(history: &History, from: Time, to: Time) -> String {
     let mut text = String::new();
     let oldest = history.oldest_index().unwrap_or(u64::MAX);
     let mut earlier = 0;
@@ -118,7 +118,7 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
 ///
 /// # Errors
 /// The archive cannot be written.
-pub async fn collect_archive(
+pub async fn create_support_archive(
     engine: &Arc<Engine>,
     job: &str,
     request: SupportArchiveRequest,
@@ -142,7 +142,7 @@ pub async fn collect_archive(
     let at = path.clone();
     let created_at = engine.proposer.wall_now();
     let written = tokio::task::spawn_blocking(move || {
-        let records = records_in_period(&shared.history, from, to);
+        let records = job_records_in_period(&shared.history, from, to);
         write_archive(&at, &bundles, &records, created_at)
     });
     let bytes = match written.await {
@@ -356,7 +356,7 @@ mod tests {
             thread.handle.archive(maker.chain_record(&record)).expect("taken");
         }
         let at = |second: i64| Time(BASE_TIME_US + second * 1_000_000);
-        let text = records_in_period(&thread.history, at(11), at(59));
+        let text = job_records_in_period(&thread.history, at(11), at(59));
         let jobs: Vec<String> = text
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).expect("a record")["job"].to_string())
@@ -387,7 +387,7 @@ mod tests {
         bytes[100] ^= 1;
         std::fs::write(&path, bytes).expect("written");
         let thread = RunningHistoryStore::spawn(&start).expect("a history");
-        let text = records_in_period(&thread.history, Time(BASE_TIME_US), Time(i64::MAX));
+        let text = job_records_in_period(&thread.history, Time(BASE_TIME_US), Time(i64::MAX));
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let unreadable = lines.iter().filter(|line| line["unreadable"].is_string()).count();

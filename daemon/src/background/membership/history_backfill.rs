@@ -98,7 +98,7 @@ struct HistoryBackfillPacer {
 
 impl HistoryBackfillPacer {
     /// Records a stored batch and returns the delay before the next request.
-    fn delay_after_success(&mut self, bytes: usize, work: Duration) -> Duration {
+    fn record_success_and_get_delay(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
         let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
         rate.max(work)
@@ -193,7 +193,9 @@ where
     let member = response.member;
     let size = response.bytes.len();
     match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
-        Some(BackfillBatchOutcome::Stored) => pacer.delay_after_success(size, begun.elapsed()),
+        Some(BackfillBatchOutcome::Stored) => {
+            pacer.record_success_and_get_delay(size, begun.elapsed())
+        }
         Some(BackfillBatchOutcome::Stale) => Duration::ZERO,
         Some(BackfillBatchOutcome::Refused(why)) => {
             back_off_after_failure(pacer, request, Some(member), &why)
@@ -387,8 +389,11 @@ mod tests {
         assert_eq!((plan.record_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
         // The delay enforces both the rate limit and the 50 % duty cycle.
         let second = Duration::from_secs(1);
-        assert_eq!(plan.delay_after_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
-        assert_eq!(plan.delay_after_success(10, second), second);
+        assert_eq!(
+            plan.record_success_and_get_delay(BYTES_PER_SECOND as usize, Duration::ZERO),
+            second
+        );
+        assert_eq!(plan.record_success_and_get_delay(10, second), second);
         assert_eq!(plan.record_failure(Some(7)), (RETRY_DELAY, false));
         plan.reset_backoff();
         assert_eq!((plan.record_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));

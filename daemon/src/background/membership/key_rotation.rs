@@ -9,7 +9,7 @@
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeys, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
 use crate::local::secret_wrapper::Secret;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const LOGIN_WAIT: Duration = Duration::from_secs(5);
 /// Waits until no cluster key rotation is pending, because the rotation would invalidate a bearer
 /// token signed with the current key. The wait ends after a timeout, since a token that soon
 /// becomes invalid is better than no token.
-pub async fn wait_for_rotation(engine: &Engine) {
+pub async fn wait_for_key_rotation_end(engine: &Engine) {
     let is_settled = || {
         let shared_key = &engine.applied.state().shared_key;
         !is_rotation_pending(shared_key)
@@ -67,13 +67,13 @@ pub fn lacks_earlier_key(engine: &Engine) -> bool {
 /// Fetches an earlier cluster key that a decryption needed and this node lacks.
 pub async fn fetch_earlier_key(engine: Arc<Engine>) {
     let number = engine.keys.cluster.missing_key_number();
-    let fetched = request_keys(&engine, number).await;
+    let fetched = request_cluster_keys(&engine, number).await;
     // Discard any newer keys in the response. A node may use a new key only after the replicated
     // state marks it as active.
     let Some(earlier) = fetched.and_then(|keys| keys.keys_up_to(number)) else {
         return tokio::time::sleep(RETRY_DELAY).await;
     };
-    match engine.keys.store_earlier_keys(&engine.data, &earlier) {
+    match engine.keys.store_earlier_cluster_keys(&engine.data, &earlier) {
         Ok(()) => {
             tracing::info!(number, "an earlier cluster key that was missed is here");
             crate::background::certificates::served_certificate::reload_certificates(&engine);
@@ -83,7 +83,7 @@ pub async fn fetch_earlier_key(engine: Arc<Engine>) {
 }
 
 /// Fetches the cluster key with this number, and the earlier ones, from any member that has it.
-async fn request_keys(engine: &Engine, number: u32) -> Option<ClusterKeys> {
+async fn request_cluster_keys(engine: &Engine, number: u32) -> Option<ClusterKeyRingHandle> {
     let given = match request_serialized_key(&engine.cluster, number).await {
         Ok(text) => Secret::new(String::from_utf8_lossy(&text).into_owned()),
         Err(error) => {
@@ -95,14 +95,14 @@ async fn request_keys(engine: &Engine, number: u32) -> Option<ClusterKeys> {
             return None;
         }
     };
-    ClusterKeys::from_text(&given).inspect_err(log_key_error).ok()
+    ClusterKeyRingHandle::from_text(&given).inspect_err(log_key_error).ok()
 }
 
 async fn fetch_and_store_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
-    let Some(key) = request_keys(engine, shared_key.number).await else { return };
+    let Some(key) = request_cluster_keys(engine, shared_key.number).await else { return };
     let stored =
         match key.fingerprint(shared_key.number).is_some_and(|print| print == shared_key.print) {
-            true => engine.keys.store_next_key(&engine.data, key).map(|()| true),
+            true => engine.keys.store_pending_cluster_key(&engine.data, key).map(|()| true),
             false => Ok(false),
         };
     match stored {
@@ -115,11 +115,11 @@ async fn fetch_and_store_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
 }
 
 /// Starts using the new key if State has activated it and this node has it.
-pub fn activate_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
+pub fn activate_cluster_key_if_due(engine: &Engine, shared_key: &ClusterKeyStatus) {
     if !shared_key.used {
         return;
     }
-    match engine.keys.activate_next_key(&engine.data, shared_key) {
+    match engine.keys.activate_pending_cluster_key(&engine.data, shared_key) {
         Ok(false) => {}
         Ok(true) => {
             tracing::info!(number = shared_key.number, "the new cluster key is used");
@@ -139,19 +139,19 @@ fn is_rotation_pending(shared_key: &ClusterKeyStatus) -> bool {
 }
 
 /// Whether this node is the master and a rotation is pending.
-pub fn is_rotation_due_here(engine: &Engine) -> bool {
+pub fn is_master_with_pending_rotation(engine: &Engine) -> bool {
     engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
 
 /// Performs the master's part of a cluster key rotation: creates a new key when one is needed, and
 /// activates that key.
-pub async fn drive_rotation(engine: Arc<Engine>) {
+pub async fn advance_key_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
     let shared_key = &state.shared_key;
     // Activate the pending key locally first. The replicated state may have just marked that key as
     // active, and creating another key would overwrite it on disk.
-    activate_key(engine, shared_key);
+    activate_cluster_key_if_due(engine, shared_key);
     let has_key = shared_key.number == 0
         || shared_key.used
         || engine.keys.key_number_if_present(shared_key) == shared_key.number;
@@ -159,12 +159,12 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
         engine.cluster.track_missing_cluster_key((!has_key).then_some(shared_key.number));
     if shared_key.due || missed_for.is_some_and(|so_long| so_long > LOST_AFTER) {
         engine.cluster.track_missing_cluster_key(None);
-        return create_key(engine, shared_key).await;
+        return create_next_cluster_key(engine, shared_key).await;
     }
     if shared_key.number > 0
         && !shared_key.used
         && has_key
-        && is_key_distributed(&engine.cluster, &state)
+        && online_members_have_new_key(&engine.cluster, &state)
     {
         propose_rotation_step(engine, ClusterKeyRotationStep::Used { number: shared_key.number })
             .await;
@@ -173,11 +173,11 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
 
 /// Generates the next cluster key and writes it to disk. Only then is its number proposed, which
 /// tells the members to fetch it.
-async fn create_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
+async fn create_next_cluster_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     let created = engine.keys.cluster.generate_next(shared_key.number).and_then(|key| {
         let number = key.newest_key_number();
         let print = key.fingerprint(number).unwrap_or_default();
-        engine.keys.store_next_key(&engine.data, key)?;
+        engine.keys.store_pending_cluster_key(&engine.data, key)?;
         Ok((number, print))
     });
     match created {
@@ -196,7 +196,7 @@ async fn propose_rotation_step(engine: &Engine, step: ClusterKeyRotationStep) {
 }
 
 /// Whether every other member that is online has reported to this master that it has the key.
-fn is_key_distributed(cluster: &ClusterHandle, state: &State) -> bool {
+fn online_members_have_new_key(cluster: &ClusterHandle, state: &State) -> bool {
     let number = u64::from(state.shared_key.number);
     state.members.iter().all(|(node, member)| {
         let raft_id = member.raft_id;

@@ -37,7 +37,7 @@ impl PreferredLeaderTracker {
 
 /// The voters that could take over leadership now and have a higher leader priority (affinity) than
 /// this node, best first.
-fn preferred_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
+fn higher_affinity_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
     let own = master_succession::master_affinity(state, cluster.node_id());
     let mut ranked = master_succession::ranked_successors(cluster, state);
     ranked.retain(|raft_id| {
@@ -68,7 +68,7 @@ impl PreferredLeaderHandover {
     /// periodically and after each member report.
     pub fn transfer_leadership_if_due(&mut self, engine: &Engine, state: &State) {
         let preferred = match engine.is_master() {
-            true => preferred_voters(&engine.cluster, state),
+            true => higher_affinity_voters(&engine.cluster, state),
             false => Vec::new(),
         };
         if let Some(next) = self.ready.pick_stable_voter(&preferred, Instant::now(), self.steady) {

@@ -3,7 +3,7 @@
 //!
 //! Every decision is derived from State and the members' reports, so a new master continues where
 //! the old one stopped. One loop checks everything after each relevant change. Slow work is a
-//! `MembershipTask`, and runs in its own tokio task.
+//! `MembershipTaskDefinition`, and runs in its own tokio task.
 
 use super::key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
@@ -101,7 +101,7 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThre
 /// Keeps the counter `jobs_waiting` raised while this node applies log entries. The writer of job
 /// files defers its work while the counter is above zero. That work thus yields to jobs on every
 /// member, and not only on the one that receives the calls.
-pub async fn defer_background_work_under_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+pub async fn defer_job_files_while_applying(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.watch_applied_index();
     loop {
         tokio::select! {
@@ -141,7 +141,7 @@ pub async fn wait_and_mark_caught_up(engine: Arc<Engine>) {
 
 /// A slow membership task, such as fetching a key. It runs in its own tokio task, so that it does
 /// not block the membership loop.
-struct MembershipTask {
+struct MembershipTaskDefinition {
     /// Whether there is something to do.
     is_due: fn(&Engine) -> bool,
     /// Runs the task once. After a failure it is due again at the next poll.
@@ -150,26 +150,26 @@ struct MembershipTask {
 
 /// The slow tasks that the membership loop starts. Each runs independently, with at most one
 /// instance at a time, so a task that waits for an unresponsive member blocks no other task.
-const TASKS: [MembershipTask; 5] = [
-    MembershipTask {
+const TASKS: [MembershipTaskDefinition; 5] = [
+    MembershipTaskDefinition {
         is_due: is_voter_without_ca_key,
         run: |engine| Box::pin(fetch_ca_key(engine)),
     },
-    MembershipTask {
+    MembershipTaskDefinition {
         is_due: is_membership_step_due,
         run: |engine| Box::pin(propose_next_membership_change(engine)),
     },
-    MembershipTask {
+    MembershipTaskDefinition {
         is_due: key_rotation::lacks_newest_key,
         run: |engine| Box::pin(key_rotation::fetch_newest_key(engine)),
     },
-    MembershipTask {
+    MembershipTaskDefinition {
         is_due: key_rotation::lacks_earlier_key,
         run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
     },
-    MembershipTask {
-        is_due: key_rotation::is_rotation_due_here,
-        run: |engine| Box::pin(key_rotation::drive_rotation(engine)),
+    MembershipTaskDefinition {
+        is_due: key_rotation::is_master_with_pending_rotation,
+        run: |engine| Box::pin(key_rotation::advance_key_rotation(engine)),
     },
 ];
 
@@ -180,7 +180,7 @@ struct MembershipReconciler {
     members: Vec<(u32, Member)>,
     /// The revision of the `nodes` section at the last refresh of the peer connections.
     nodes_revision: Option<u64>,
-    candidacy: LeaderEligibility,
+    candidacy: LeaderEligibilityTracker,
     balancer: PreferredLeaderHandover,
 }
 
@@ -193,7 +193,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
         // Start with an empty member list, so that the first pass refreshes the peer connections.
         members: Vec::new(),
         nodes_revision: None,
-        candidacy: LeaderEligibility::new(),
+        candidacy: LeaderEligibilityTracker::new(),
         balancer: PreferredLeaderHandover::new(engine.cluster.election_timeout()),
         engine: engine.clone(),
         raft,
@@ -211,7 +211,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
             _ = changes.changed() => {}
             _ = role.changed() => {}
             _ = published.changed() => {}
-            () = engine.cluster.wait_for_member_change_report() => {}
+            () = engine.cluster.wait_for_member_status_change() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
@@ -224,7 +224,7 @@ impl MembershipReconciler {
     fn reconcile(&mut self) {
         let engine = &*self.engine;
         let state = engine.applied.state();
-        key_rotation::activate_key(engine, &state.shared_key);
+        key_rotation::activate_cluster_key_if_due(engine, &state.shared_key);
         engine.cluster.set_cluster_key_number(u64::from(
             engine.keys.key_number_if_present(&state.shared_key),
         ));
@@ -298,7 +298,7 @@ fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -
 
 /// Tracks whether this node may become leader, and with which election priority, as last sent to
 /// the raft thread. It also holds the timers for these decisions.
-struct LeaderEligibility {
+struct LeaderEligibilityTracker {
     electable: bool,
     priority: u32,
     /// The last time that a master was known.
@@ -307,10 +307,10 @@ struct LeaderEligibility {
     last_transfer: Option<Instant>,
 }
 
-impl LeaderEligibility {
+impl LeaderEligibilityTracker {
     /// Starts with the same electability and priority as a new raft node.
-    fn new() -> LeaderEligibility {
-        LeaderEligibility {
+    fn new() -> LeaderEligibilityTracker {
+        LeaderEligibilityTracker {
             electable: true,
             priority: 0,
             master_seen_at: Instant::now(),
@@ -441,7 +441,7 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
 
 /// Finds the first member that reports a supported feature level other than the one in State, and
 /// returns the `AutomaticMemberStatusChange::Supports` change that stores the reported level.
-fn next_feature_level_update(
+fn next_member_feature_level_change(
     cluster: &ClusterHandle,
     state: &State,
 ) -> Option<AutomaticMemberStatusChange> {
@@ -480,7 +480,7 @@ fn next_membership_step(
         report.is_some_and(|report| is_promotable(state, **node, member, &report))
     };
     let Some((node, member)) = state.members.iter().find(due) else {
-        return next_feature_level_update(cluster, state);
+        return next_member_feature_level_change(cluster, state);
     };
     let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
     Some(AutomaticMemberStatusChange::Seated { change })
@@ -513,7 +513,7 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
         engine.cluster.clocks.log_changed_warnings(&engine.applied.state());
         crate::background::clock_and_edit_notices::report_clock_status(&engine).await;
         tokio::select! {
-            () = wait_for_next_poll(&engine) => {}
+            () = wait_for_next_status_poll(&engine) => {}
             () = engine.stop.cancelled() => return,
         }
     }
@@ -521,7 +521,7 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
 
 /// Waits until the members' status data (facts) is due to be polled again. Returns early if this
 /// node has no status data yet for an online member.
-async fn wait_for_next_poll(engine: &Engine) {
+async fn wait_for_next_status_poll(engine: &Engine) {
     let started = tokio::time::Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -79,7 +79,7 @@ impl SnapshotInstallError {
 }
 
 /// Downloads each offered snapshot, until the node stops.
-pub async fn fetch_snapshots(
+pub async fn run_snapshot_downloader(
     cluster: Arc<ClusterHandle>,
     data: PathBuf,
     raft: Sender<RaftThreadMessage>,

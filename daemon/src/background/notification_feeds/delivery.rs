@@ -16,7 +16,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config_tree::sealed_ciphertext;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_jobs::feed::{FeedFormat, NotificationFeedConfig, configured_feeds};
+use tiebeam_jobs::feed::{NotificationFeedConfig, NotificationFormat, configured_feeds};
 use tiebeamd_probe::http_client;
 use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
@@ -79,11 +79,15 @@ impl NotificationDestination {
     pub(super) async fn deliver(&self, message: &FeedNotification) -> Result<(), DeliveryError> {
         let sent = async {
             match self.feed.form {
-                FeedFormat::Webhook => self.post_webhook(message, json!(message)).await,
-                FeedFormat::Slack => self.post_webhook(message, slack_payload(message)).await,
-                FeedFormat::Teams => self.post_webhook(message, teams_payload(message)).await,
-                FeedFormat::Mail => mail_result(self.send_mail(message).await),
-                FeedFormat::Lines => self
+                NotificationFormat::Webhook => self.post_webhook(message, json!(message)).await,
+                NotificationFormat::Slack => {
+                    self.post_webhook(message, slack_payload(message)).await
+                }
+                NotificationFormat::Teams => {
+                    self.post_webhook(message, teams_payload(message)).await
+                }
+                NotificationFormat::Mail => sendmail_exit_to_result(self.send_mail(message).await),
+                NotificationFormat::Lines => self
                     .write_to_file_or_syslog(message)
                     .await
                     .map_err(|error| format!("{}: {error}", *self.to).into()),
@@ -130,7 +134,7 @@ impl NotificationDestination {
         let mut text = format!("the receiver answers {status}");
         if kind.is_permanent() {
             let body = read_start_of_body(response).await;
-            let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values()));
+            let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
             let excerpt = delivery_error::body_excerpt(&body, &private);
             if !excerpt.is_empty() {
                 text = format!("{text}: {excerpt}");
@@ -197,7 +201,7 @@ async fn read_start_of_body(mut response: reqwest::Response) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn mail_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
+fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
     let status = ended.map_err(|error| format!("sendmail: {error}"))?;
     let kind = match status.code() {
         Some(0) => return Ok(()),

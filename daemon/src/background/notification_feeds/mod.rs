@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_jobs::feed::FeedFilter;
+use tiebeam_jobs::feed::NotificationFeedFilter;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
@@ -107,7 +107,9 @@ async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>
             continue;
         };
         let streak = failures.get_or_insert_with(|| FeedFailureStreak::new(&engine, &name));
-        streak.report_and_wait(&engine, &error, sent.load(Relaxed) + 1, history_end).await;
+        streak
+            .report_and_wait_for_retry(&engine, &error, sent.load(Relaxed) + 1, history_end)
+            .await;
     }
 }
 
@@ -160,7 +162,7 @@ async fn deliver_next_records(
         if !receiver.is_config_unchanged(&engine.applied.state(), name) {
             break;
         }
-        if let Some(message) = notification_for(engine, &receiver.feed.what, &archived) {
+        if let Some(message) = notification_for_record(engine, &receiver.feed.what, &archived) {
             // Move the cursor to just before this record, because a delivery error names record
             // `sent + 1` as the one to skip. The indexes may have gaps where the records of read
             // jobs were pruned.
@@ -173,9 +175,9 @@ async fn deliver_next_records(
 }
 
 /// The message about a record, unless the feed's filter leaves the record out.
-fn notification_for(
+fn notification_for_record(
     engine: &Engine,
-    filter: &FeedFilter,
+    filter: &NotificationFeedFilter,
     archived: &Archived,
 ) -> Option<FeedNotification> {
     let index = archived.link.index;
@@ -189,7 +191,7 @@ fn notification_for(
     let job = JobRecord::deserialize(&record).ok()?;
     let job_name = |id: &String| Some(engine.job_record(id).ok()??.0.name.to_string());
     let ancestor_names = || engine.ancestor_job_ids(&job.job).iter().filter_map(job_name).collect();
-    if filter.is_covered_by_parent(&job, ancestor_names) {
+    if filter.is_reported_by_ancestor_job(&job, ancestor_names) {
         return None;
     }
     Some(FeedNotification::for_job(engine, index, &job))

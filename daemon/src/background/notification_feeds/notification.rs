@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::PublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
-use tiebeam_jobs::job_subject::{JobSubject, is_firmware_plan};
+use tiebeam_jobs::job_subject::{JobAffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
@@ -64,7 +64,7 @@ impl FeedNotification {
     }
 
     pub fn for_job(engine: &Engine, index: u64, record: &JobRecord) -> FeedNotification {
-        let subject = JobSubject::from_record(record);
+        let subject = JobAffectedResources::from_record(record);
         let data = json!({
             "job": record.job,
             "name": record.name,
@@ -154,7 +154,7 @@ impl FeedNotification {
 
     /// Joins all values in the notification's data, without their keys. The result is used to
     /// redact those values from delivery errors, which every user can read.
-    pub fn data_values(&self) -> String {
+    pub fn data_values_as_text(&self) -> String {
         fn join_values(value: &Value) -> String {
             match value {
                 Value::String(text) => text.clone(),

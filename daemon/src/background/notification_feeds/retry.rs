@@ -40,7 +40,7 @@ impl FeedFailureStreak {
     /// Reports that the notification for the history record `record` could not be delivered, and
     /// waits until the next attempt is due. `history_end` is the index of the newest record before
     /// the failed attempt. A later `feed_set` job for this feed ends the wait early.
-    pub async fn report_and_wait(
+    pub async fn report_and_wait_for_retry(
         &mut self,
         engine: &Engine,
         error: &DeliveryError,
@@ -72,7 +72,7 @@ impl FeedFailureStreak {
         self.error.set_error(text);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = wait_for_feed_set(engine, feed, history_end) => {}
+            () = wait_for_feed_set_job(engine, feed, history_end) => {}
         }
     }
 }
@@ -80,7 +80,7 @@ impl FeedFailureStreak {
 /// Waits until the history has a successful `feed_set` job for this feed after the record index
 /// `searched`. Watching the configuration is not enough, because a `feed_set` that changes no field
 /// must also end the wait.
-async fn wait_for_feed_set(engine: &Engine, feed: &str, mut searched: u64) {
+async fn wait_for_feed_set_job(engine: &Engine, feed: &str, mut searched: u64) {
     loop {
         tokio::time::sleep(FEED_SET_POLL_INTERVAL).await;
         let newest = engine.history.newest_index();
@@ -97,8 +97,9 @@ async fn wait_for_feed_set(engine: &Engine, feed: &str, mut searched: u64) {
         let history = engine.history.clone();
         let feed = feed.to_owned();
         let search = tokio::task::spawn_blocking(move || {
-            let page =
-                history.search_index_fields(&filter, None, newest, FEED_SETS_READ_MAX).ok()?;
+            let page = history
+                .search_returning_index_fields(&filter, None, newest, FEED_SETS_READ_MAX)
+                .ok()?;
             let records =
                 page.records.iter().filter_map(|(index, _)| history.record(*index).ok()?);
             let mut calls = records.map(|record| Seen::read(&record.canonical));

@@ -335,7 +335,7 @@ async fn read_blob_chunk(
     if member == engine.identity.raft_id() {
         return engine.host.blobs().read_chunk(digest, at).ok();
     }
-    let piece = request_blob_piece(&engine.cluster, member, digest, at).await;
+    let piece = request_blob_chunk(&engine.cluster, member, digest, at).await;
     piece.ok().map(|piece| piece.to_vec())
 }
 
@@ -386,7 +386,7 @@ pub fn is_job_archived(state: &State, job: &str) -> bool {
 
 /// Whether every job id and history record index in `refs` has already been issued according to
 /// `state`.
-pub fn are_referencing_jobs_known(state: &State, refs: &JobsReferencingBlob) -> bool {
+pub fn are_blob_refs_already_issued(state: &State, refs: &JobsReferencingBlob) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
     refs.collapsed_up_to_record() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
@@ -394,7 +394,7 @@ pub fn are_referencing_jobs_known(state: &State, refs: &JobsReferencingBlob) -> 
 
 /// Requests a piece of a blob from `member`, starting at byte `at`. The last piece is shorter than
 /// `PIECE_BYTES`.
-async fn request_blob_piece(
+async fn request_blob_chunk(
     cluster: &ClusterHandle,
     member: u64,
     digest: &str,
@@ -468,7 +468,7 @@ mod tests {
         let state = State { last_job: 9, ..State::default() };
         assert!(is_job_archived(&state, "11.9") && !is_job_archived(&state, "11.10"));
         assert!(is_job_archived(&state, "no job"));
-        let known = |text| are_referencing_jobs_known(&state, &JobsReferencingBlob::parse(text));
+        let known = |text| are_blob_refs_already_issued(&state, &JobsReferencingBlob::parse(text));
         assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
     }
 }

@@ -71,7 +71,7 @@ impl PeerAcceptor for PeerConnectionAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
         // Refuse the connection if too many handshakes are running, because a queue of waiting
         // sockets would be unbounded. A refused member soon dials again.
-        let Some(permit) = self.admission.try_acquire_handshake(address.ip()) else {
+        let Some(permit) = self.admission.try_acquire_handshake_permit(address.ip()) else {
             return log_refusal(&self.shared, address, &PeerAcceptError::Full);
         };
         let shared = Arc::clone(&self.shared);
@@ -129,7 +129,9 @@ async fn accept_handshake(
         }
     };
     let node = super::PeerId::from_raft_id(verified.raft_id).node;
-    let link = shared.find_or_refresh_link(verified.raft_id).ok_or(PeerAcceptError::Gone(node))?;
+    let link = shared
+        .get_link_refreshing_if_missing(verified.raft_id)
+        .ok_or(PeerAcceptError::Gone(node))?;
     if let Some(found) = &verified.validity_problem {
         shared.warn_cert_dates_invalid(&link, found);
     }

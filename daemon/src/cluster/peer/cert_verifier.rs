@@ -206,7 +206,12 @@ impl ServerCertVerifier for PeerCertVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::check_signature(&self.material.provider, message, leaf, signature)
+        node_cert_checks::verify_tls13_handshake_signature(
+            &self.material.provider,
+            message,
+            leaf,
+            signature,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -244,7 +249,12 @@ impl ClientCertVerifier for PeerCertVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::check_signature(&self.material.provider, message, leaf, signature)
+        node_cert_checks::verify_tls13_handshake_signature(
+            &self.material.provider,
+            message,
+            leaf,
+            signature,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -116,7 +116,7 @@ async fn connect_to_address(
     set_socket_options(&tcp);
     let greeted = tokio::time::timeout(GREETING_TIMEOUT, async {
         let mut stream = tls_handshake(shared, link, tcp, address).await?;
-        exchange_greetings(link, &mut stream, purpose, address).await?;
+        exchange_preambles(link, &mut stream, purpose, address).await?;
         link.resolver.record_success(address, socket_addr);
         Ok(stream)
     });
@@ -149,7 +149,7 @@ async fn tls_handshake(
     }
 }
 
-async fn exchange_greetings(
+async fn exchange_preambles(
     link: &PeerLink,
     stream: &mut TlsStream<TcpStream>,
     purpose: PeerConnectionPurpose,

@@ -126,7 +126,7 @@ where
         tokio::select! {
             biased;
             _ = ticks.tick() => {
-                check_idle_timeout(&mut silent)?;
+                count_idle_tick_or_time_out(&mut silent)?;
                 if !std::mem::take(&mut sent_frames) {
                     send_keepalive(&mut stream).await?;
                 }
@@ -206,7 +206,7 @@ where
     loop {
         let step = tokio::select! {
             biased;
-            _ = ticks.tick() => match check_idle_timeout(&mut silent) {
+            _ = ticks.tick() => match count_idle_tick_or_time_out(&mut silent) {
                 Ok(()) => send_keepalive(&mut stream).await,
                 dead => dead,
             },
@@ -263,7 +263,7 @@ fn keepalive_timer() -> Interval {
     ticks
 }
 
-fn check_idle_timeout(silent: &mut u32) -> io::Result<()> {
+fn count_idle_tick_or_time_out(silent: &mut u32) -> io::Result<()> {
     *silent += 1;
     if *silent > SILENT_MAX {
         return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came from it"));

@@ -249,8 +249,8 @@ impl Peers {
     /// one. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`PeerTransportError`]. [`PeerTransportError::is_unsent`] is true if the member cannot have
-    /// received the request.
+    /// [`PeerTransportError`]. [`PeerTransportError::is_request_definitely_unsent`] is true if the
+    /// member cannot have received the request.
     pub async fn request(
         &self,
         to: u64,
@@ -348,13 +348,14 @@ impl PeersInner {
         }
         for link in new {
             let task = frame_stream::maintain_outgoing_stream(Arc::clone(self), link);
-            self.streams.spawn(crate::state::task_supervisor::stop_on_panic("peer-stream", task));
+            self.streams
+                .spawn(crate::state::task_supervisor::exit_on_task_panic("peer-stream", task));
         }
     }
 
     /// Returns the link to an authenticated member. If there is none, the links are refreshed
     /// first, because the member may have just joined.
-    fn find_or_refresh_link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<PeerLink>> {
+    fn get_link_refreshing_if_missing(self: &Arc<Self>, raft_id: u64) -> Option<Arc<PeerLink>> {
         if let Some(link) = self.links.load().get(&raft_id) {
             return Some(Arc::clone(link));
         }

@@ -78,7 +78,7 @@ pub enum PeerTransportError {
 
 impl PeerTransportError {
     /// Whether the member certainly did not see the request.
-    pub fn is_unsent(&self) -> bool {
+    pub fn is_request_definitely_unsent(&self) -> bool {
         !matches!(self, PeerTransportError::Lost { .. })
     }
 }
@@ -101,7 +101,7 @@ pub async fn send(
     add_scheme_and_host(request.uri_mut());
     let mut can_retry = true;
     loop {
-        let mut sender = get_or_connect(shared, link).await?;
+        let mut sender = get_or_open_connection(shared, link).await?;
         let mut failed = match sender.try_send_request(request).await {
             Ok(response) => {
                 link.record_contact();
@@ -115,7 +115,7 @@ pub async fn send(
             Some(returned) if std::mem::take(&mut can_retry) => {
                 // hyper returned the request unsent, because its connection was closing.
                 request = returned;
-                discard_connection(link, &sender).await;
+                discard_connection_if_broken(link, &sender).await;
             }
             Some(_) => return Err(PeerTransportError::Unsent { node, source }),
             None => return Err(PeerTransportError::Lost { node, source }),
@@ -135,7 +135,7 @@ fn add_scheme_and_host(uri: &mut Uri) {
 
 /// Discards the cached connection if `used` is closed or not ready. If another request has
 /// reconnected meanwhile, the new connection is discarded too, which only costs one more dial.
-async fn discard_connection(link: &PeerLink, used: &SendRequest<Full<Bytes>>) {
+async fn discard_connection_if_broken(link: &PeerLink, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {
         client.sender = None;
@@ -143,7 +143,7 @@ async fn discard_connection(link: &PeerLink, used: &SendRequest<Full<Bytes>>) {
 }
 
 /// Returns the open connection, or dials a new one. Concurrent callers share one attempt.
-async fn get_or_connect(
+async fn get_or_open_connection(
     shared: &Arc<PeersInner>,
     link: &Arc<PeerLink>,
 ) -> Result<SendRequest<Full<Bytes>>, PeerTransportError> {

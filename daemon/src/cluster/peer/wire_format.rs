@@ -36,7 +36,7 @@ pub enum PeerConnectionPurpose {
 }
 
 impl PeerConnectionPurpose {
-    fn greeting_byte(self) -> u8 {
+    fn preamble_byte(self) -> u8 {
         match self {
             PeerConnectionPurpose::Stream => b'R',
             PeerConnectionPurpose::Requests => b'H',
@@ -69,7 +69,7 @@ impl PeerConnectionPreamble {
     /// Encodes the greeting.
     pub fn to_bytes(self) -> [u8; PeerConnectionPreamble::BYTES] {
         let [high, low] = self.format.to_be_bytes();
-        [self.purpose.greeting_byte(), VERSION, high, low]
+        [self.purpose.preamble_byte(), VERSION, high, low]
     }
 
     /// Decodes the peer's greeting.

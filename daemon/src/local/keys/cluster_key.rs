@@ -46,7 +46,7 @@ struct ClusterKey {
 /// The cluster keys that this node has. New values are encrypted with the newest key, and keys can
 /// be added concurrently. The second field is the number of the last key that `open` needed for
 /// decryption but did not find.
-pub struct ClusterKeys(ArcSwap<ClusterKeyRing>, AtomicU32);
+pub struct ClusterKeyRingHandle(ArcSwap<ClusterKeyRing>, AtomicU32);
 
 /// An immutable set of cluster keys, by number.
 struct ClusterKeyRing {
@@ -60,24 +60,24 @@ impl ClusterKeyRing {
     }
 }
 
-impl ClusterKeys {
-    fn from_keys(keys: BTreeMap<u32, Arc<ClusterKey>>) -> Option<ClusterKeys> {
+impl ClusterKeyRingHandle {
+    fn from_keys(keys: BTreeMap<u32, Arc<ClusterKey>>) -> Option<ClusterKeyRingHandle> {
         let (newest, _) = keys.last_key_value().filter(|_| keys.len() <= KEYS_MAX)?;
         let ring = ClusterKeyRing { newest: *newest, keys };
-        Some(ClusterKeys(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
+        Some(ClusterKeyRingHandle(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
     }
 
-    fn generate_with_key_number(number: u32) -> Result<ClusterKeys, NodeKeyError> {
+    fn generate_with_key_number(number: u32) -> Result<ClusterKeyRingHandle, NodeKeyError> {
         let key = ClusterKey::new(Secret::new(random_bytes::<KEY_BYTES>()?))?;
-        ClusterKeys::from_keys(BTreeMap::from([(number, Arc::new(key))])).ok_or(TOO_MANY)
+        ClusterKeyRingHandle::from_keys(BTreeMap::from([(number, Arc::new(key))])).ok_or(TOO_MANY)
     }
 
     /// The first key of a new cluster; its number is 1.
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn generate() -> Result<ClusterKeys, NodeKeyError> {
-        ClusterKeys::generate_with_key_number(1)
+    pub fn generate() -> Result<ClusterKeyRingHandle, NodeKeyError> {
+        ClusterKeyRingHandle::generate_with_key_number(1)
     }
 
     /// Returns these keys plus a new key, which encrypts all new values. Rotation is needed because
@@ -85,16 +85,16 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
-    pub fn with_new_key(&self) -> Result<ClusterKeys, NodeKeyError> {
+    pub fn with_rotated_key(&self) -> Result<ClusterKeyRingHandle, NodeKeyError> {
         self.merged_with(&self.generate_next(0)?)
     }
 
     /// Generates a set with a single new key, numbered above both `least` and all existing keys.
     ///
     /// # Errors
-    /// As [`ClusterKeys::with_new_key`].
-    pub fn generate_next(&self, least: u32) -> Result<ClusterKeys, NodeKeyError> {
-        ClusterKeys::generate_with_key_number(
+    /// As [`ClusterKeyRingHandle::with_rotated_key`].
+    pub fn generate_next(&self, least: u32) -> Result<ClusterKeyRingHandle, NodeKeyError> {
+        ClusterKeyRingHandle::generate_with_key_number(
             self.newest_key_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
         )
     }
@@ -103,23 +103,26 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// There are too many keys.
-    pub(super) fn merged_with(&self, others: &ClusterKeys) -> Result<ClusterKeys, NodeKeyError> {
+    pub(super) fn merged_with(
+        &self,
+        others: &ClusterKeyRingHandle,
+    ) -> Result<ClusterKeyRingHandle, NodeKeyError> {
         let mut keys = self.0.load().keys.clone();
         keys.extend(others.0.load().keys.iter().map(|(number, key)| (*number, key.clone())));
-        ClusterKeys::from_keys(keys).ok_or(TOO_MANY)
+        ClusterKeyRingHandle::from_keys(keys).ok_or(TOO_MANY)
     }
 
     /// Atomically replaces the keys with those of `newer`, for all holders of this value.
-    pub(super) fn replace(&self, newer: &ClusterKeys) {
+    pub(super) fn replace(&self, newer: &ClusterKeyRingHandle) {
         self.0.store(newer.0.load_full());
     }
 
     /// Returns the key with this number and all earlier keys, for a member that lacks that key. The
     /// earlier keys are included because the member may have missed several rotations.
-    pub fn keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
+    pub fn keys_up_to(&self, number: u32) -> Option<ClusterKeyRingHandle> {
         let ring = self.0.load();
         ring.keys.get(&number)?;
-        ClusterKeys::from_keys(
+        ClusterKeyRingHandle::from_keys(
             ring.keys.range(..=number).map(|(n, key)| (*n, key.clone())).collect(),
         )
     }
@@ -149,7 +152,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The content is malformed.
-    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeys, NodeKeyError> {
+    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeyRingHandle, NodeKeyError> {
         let malformed = |reason| NodeKeyError::Malformed { file: CLUSTER_KEY, reason };
         let mut lines = text.expose().lines();
         if lines.next() != Some(HEADER) {
@@ -170,7 +173,7 @@ impl ClusterKeys {
                 return Err(malformed("two keys with one number"));
             }
         }
-        ClusterKeys::from_keys(keys).ok_or(malformed("no key in it, or too many"))
+        ClusterKeyRingHandle::from_keys(keys).ok_or(malformed("no key in it, or too many"))
     }
 
     /// The number of an earlier key that `open` needed and that is still missing, or 0 if there is
@@ -259,7 +262,7 @@ impl ClusterKeys {
     /// JSON.
     ///
     /// # Errors
-    /// As [`ClusterKeys::commitment_salt`].
+    /// As [`ClusterKeyRingHandle::commitment_salt`].
     pub fn secret_commitment(
         &self,
         job: &str,
@@ -288,8 +291,8 @@ impl ClusterKeys {
         bytes.map(|bytes| canonical::hex(bytes)).unwrap_or_default()
     }
 
-    /// Generates a nonce for [`ClusterKeys::derive_one_time_secret`]: `<key number>.<random>`. The
-    /// nonce is not secret.
+    /// Generates a nonce for [`ClusterKeyRingHandle::derive_one_time_secret`]: `<key
+    /// number>.<random>`. The nonce is not secret.
     ///
     /// # Errors
     /// The system gives no random bytes.
@@ -299,8 +302,8 @@ impl ClusterKeys {
 
     /// Derives a one-time secret (join token, first password), which is never stored.
     ///
-    /// The nonce comes from [`ClusterKeys::generate_nonce`] and names the key, so that a rotation
-    /// does not change a secret that was already handed out.
+    /// The nonce comes from [`ClusterKeyRingHandle::generate_nonce`] and names the key, so that a
+    /// rotation does not change a secret that was already handed out.
     ///
     /// # Errors
     /// The nonce is malformed, or this node lacks its key.
@@ -413,10 +416,10 @@ mod tests {
     use proptest::prelude::*;
 
     /// Keys that every run of these tests shares.
-    fn fixed_keys() -> ClusterKeys {
+    fn fixed_keys() -> ClusterKeyRingHandle {
         let line = |n: u32, byte: u8| format!("{n} {}\n", BASE64.encode([byte; 32]));
         let text = format!("{HEADER}\n{}{}", line(1, 1), line(2, 2));
-        ClusterKeys::from_text(&Secret::new(text)).unwrap_or_else(|e| panic!("{e}"))
+        ClusterKeyRingHandle::from_text(&Secret::new(text)).unwrap_or_else(|e| panic!("{e}"))
     }
 
     /// A retry after a rotation must have the same digest, and the digest must not allow guessing a
@@ -426,10 +429,10 @@ mod tests {
         let keys = fixed_keys();
         let digest = keys.keyed_digest(b"hunter2");
         assert_eq!(digest.len(), 2 * DIGEST_BYTES);
-        let rotated = keys.with_new_key().unwrap_or_else(|e| panic!("{e}"));
+        let rotated = keys.with_rotated_key().unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(rotated.keyed_digest(b"hunter2"), digest);
         assert_ne!(keys.keyed_digest(b"hunter3"), digest);
-        let others = ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}"));
+        let others = ClusterKeyRingHandle::generate().unwrap_or_else(|e| panic!("{e}"));
         assert_ne!(others.keyed_digest(b"hunter2"), digest);
     }
 
@@ -486,7 +489,7 @@ mod tests {
         let old = fixed_keys();
         let sealed = old.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
         let nonce = old.generate_nonce().unwrap_or_else(|e| panic!("{e}"));
-        let new = old.with_new_key().unwrap_or_else(|e| panic!("{e}"));
+        let new = old.with_rotated_key().unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(new.newest_key_number(), 3);
         assert!(new.open(&sealed).is_ok());
         let newer = new.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
@@ -496,7 +499,7 @@ mod tests {
             new.fingerprint(3),
             old.generate_next(0).ok().and_then(|one| one.fingerprint(3))
         );
-        let derive = |keys: &ClusterKeys| {
+        let derive = |keys: &ClusterKeyRingHandle| {
             keys.derive_one_time_secret("join", "12", &nonce).map(|s| s.expose().clone()).ok()
         };
         assert!(derive(&old).is_some());
@@ -556,7 +559,7 @@ mod tests {
             format!("{good}3 AAAA\n"),
             format!("{good}3\n"),
         ] {
-            assert!(ClusterKeys::from_text(&Secret::new(bad.clone())).is_err(), "{bad}");
+            assert!(ClusterKeyRingHandle::from_text(&Secret::new(bad.clone())).is_err(), "{bad}");
         }
     }
 }

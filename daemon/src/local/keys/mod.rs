@@ -7,7 +7,7 @@
 
 pub mod cluster_key;
 
-pub use cluster_key::{ClusterKeys, hash_one_time_secret};
+pub use cluster_key::{ClusterKeyRingHandle, hash_one_time_secret};
 
 use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwapOption;
@@ -24,7 +24,7 @@ use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 pub const FOLDER: &str = "keys";
 /// The node's own private key (PKCS #8, PEM). It is generated on this node and never leaves it.
 pub const NODE_KEY: &str = "node.key";
-/// The key that all members share; see [`ClusterKeys::to_text`].
+/// The key that all members share; see [`ClusterKeyRingHandle::to_text`].
 pub const CLUSTER_KEY: &str = "cluster.key";
 /// A cluster key that is not in use yet, in the form of [`CLUSTER_KEY`].
 pub const NEXT_CLUSTER_KEY: &str = "cluster.key.next";
@@ -96,9 +96,9 @@ pub struct NodeKeys {
     /// The CA's private key, if this node became a voter after the start.
     late_ca_key: OnceLock<Secret<String>>,
     /// The keys that all members share.
-    pub cluster: Arc<ClusterKeys>,
+    pub cluster: Arc<ClusterKeyRingHandle>,
     /// The next cluster key, which is being distributed to the members and is not in use yet.
-    next: ArcSwapOption<ClusterKeys>,
+    next: ArcSwapOption<ClusterKeyRingHandle>,
     /// Held while the files of cluster keys are changed.
     write_lock: Mutex<()>,
 }
@@ -109,7 +109,7 @@ impl NodeKeys {
     /// # Errors
     /// A key is there already, or one cannot be made or written.
     pub fn create(data: &Path) -> Result<NodeKeys, NodeKeyError> {
-        NodeKeys::create_with_cluster_keys(data, ClusterKeys::generate()?, None)
+        NodeKeys::create_with_cluster_keys(data, ClusterKeyRingHandle::generate()?, None)
     }
 
     fn write_key_files(&self, data: &Path) -> Result<(), NodeKeyError> {
@@ -135,7 +135,7 @@ impl NodeKeys {
     /// A key is there already, or one cannot be made or written.
     pub fn create_with_cluster_keys(
         data: &Path,
-        cluster: ClusterKeys,
+        cluster: ClusterKeyRingHandle,
         ca_key: Option<Secret<String>>,
     ) -> Result<NodeKeys, NodeKeyError> {
         let ca_key = match ca_key {
@@ -172,7 +172,7 @@ impl NodeKeys {
     /// # Errors
     /// The key cannot be generated or written.
     pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), NodeKeyError> {
-        let rotated = self.cluster.with_new_key()?;
+        let rotated = self.cluster.with_rotated_key()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         let text = rotated.to_text();
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
@@ -204,7 +204,7 @@ impl NodeKeys {
     /// # Errors
     /// The keys are malformed or cannot be written.
     pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), NodeKeyError> {
-        ClusterKeys::from_text(text)?;
+        ClusterKeyRingHandle::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
             .map_err(NodeKeyError::Write)
@@ -220,14 +220,18 @@ impl NodeKeys {
         let ca_path = folder.join(CA_KEY);
         let next_path = folder.join(NEXT_CLUSTER_KEY);
         let next = match next_path.exists() {
-            true => Some(Arc::new(ClusterKeys::from_text(&read_owner_only_file(&next_path)?)?)),
+            true => {
+                Some(Arc::new(ClusterKeyRingHandle::from_text(&read_owner_only_file(&next_path)?)?))
+            }
             false => None,
         };
         Ok(NodeKeys {
             next: ArcSwapOption::new(next),
             node_key: read_private_key_pem(&folder.join(NODE_KEY), NODE_KEY)?,
-            cluster: ClusterKeys::from_text(&read_owner_only_file(&folder.join(CLUSTER_KEY))?)?
-                .into(),
+            cluster: ClusterKeyRingHandle::from_text(&read_owner_only_file(
+                &folder.join(CLUSTER_KEY),
+            )?)?
+            .into(),
             ca_key: if ca_path.exists() {
                 Some(read_private_key_pem(&ca_path, CA_KEY)?)
             } else {
@@ -238,14 +242,14 @@ impl NodeKeys {
         })
     }
 
-    fn lock_files(&self) -> MutexGuard<'_, ()> {
+    fn lock_key_files(&self) -> MutexGuard<'_, ()> {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of the cluster key `named` if this node has a key with the same number
     /// and fingerprint, otherwise 0.
     pub fn key_number_if_present(&self, named: &ClusterKeyStatus) -> u32 {
-        let has_key = |keys: &ClusterKeys| {
+        let has_key = |keys: &ClusterKeyRingHandle| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
         };
         let is_here = has_key(&self.cluster) || self.next.load().as_deref().is_some_and(has_key);
@@ -253,7 +257,7 @@ impl NodeKeys {
     }
 
     /// The cluster key with this number, active or pending, together with the earlier keys.
-    pub fn cluster_keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
+    pub fn cluster_keys_up_to(&self, number: u32) -> Option<ClusterKeyRingHandle> {
         self.cluster.keys_up_to(number).or_else(|| {
             let next = self.next.load_full()?.keys_up_to(number)?;
             self.cluster.merged_with(&next).ok()
@@ -264,8 +268,12 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be written.
-    pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), NodeKeyError> {
-        let _guard = self.lock_files();
+    pub fn store_pending_cluster_key(
+        &self,
+        data: &Path,
+        next: ClusterKeyRingHandle,
+    ) -> Result<(), NodeKeyError> {
+        let _guard = self.lock_key_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
         durable_file::replace_atomically(&path, next.to_text().expose().as_bytes(), 0o600)
             .map_err(NodeKeyError::Write)?;
@@ -278,12 +286,12 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key file cannot be written.
-    pub fn activate_next_key(
+    pub fn activate_pending_cluster_key(
         &self,
         data: &Path,
         named: &ClusterKeyStatus,
     ) -> Result<bool, NodeKeyError> {
-        let _guard = self.lock_files();
+        let _guard = self.lock_key_files();
         let next = self.next.load_full();
         let Some(next) = next.filter(|next| {
             next.fingerprint(named.number).is_some_and(|print| print == named.print)
@@ -302,19 +310,19 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The keys cannot be written.
-    pub fn store_earlier_keys(
+    pub fn store_earlier_cluster_keys(
         &self,
         data: &Path,
-        earlier: &ClusterKeys,
+        earlier: &ClusterKeyRingHandle,
     ) -> Result<(), NodeKeyError> {
-        let _guard = self.lock_files();
+        let _guard = self.lock_key_files();
         self.persist_and_use_cluster_keys(data, &earlier.merged_with(&self.cluster)?)
     }
 
     fn persist_and_use_cluster_keys(
         &self,
         data: &Path,
-        all: &ClusterKeys,
+        all: &ClusterKeyRingHandle,
     ) -> Result<(), NodeKeyError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, all.to_text().expose().as_bytes(), 0o600)
@@ -429,7 +437,7 @@ mod tests {
         let named = ClusterKeyStatus { number: 2, print, used: true, due: false };
         let other = ClusterKeyStatus { print: "another".into(), ..named.clone() };
         assert_eq!(keys.key_number_if_present(&named), 0);
-        keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
+        keys.store_pending_cluster_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(
             (keys.key_number_if_present(&named), keys.key_number_if_present(&other)),
             (2, 0)
@@ -444,10 +452,17 @@ mod tests {
         assert_eq!(numbers(1), Some([true, false]));
         assert_eq!(numbers(2), Some([true, true]), "a member may have missed more than one");
         assert_eq!(numbers(3), None);
-        assert!(!keys.activate_next_key(data.path(), &other).unwrap_or_else(|e| panic!("{e}")));
+        assert!(
+            !keys
+                .activate_pending_cluster_key(data.path(), &other)
+                .unwrap_or_else(|e| panic!("{e}"))
+        );
         let sealed = shared.seal(b"before").unwrap_or_else(|e| panic!("{e}"));
         let in_use = keys.cluster.clone();
-        assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
+        assert!(
+            keys.activate_pending_cluster_key(data.path(), &named)
+                .unwrap_or_else(|e| panic!("{e}"))
+        );
         assert_eq!(
             (in_use.newest_key_number(), keys.key_number_if_present(&named)),
             (2, 2),
@@ -465,17 +480,20 @@ mod tests {
     fn missed_earlier_key_is_stored_beside_the_newest() {
         let data = ScratchFolder::new();
         let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
-        let others = keys.cluster.with_new_key().unwrap_or_else(|e| panic!("{e}"));
+        let others = keys.cluster.with_rotated_key().unwrap_or_else(|e| panic!("{e}"));
         let sealed = others.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
         let next = others.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(3).expect("its number is 3");
-        keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
+        keys.store_pending_cluster_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
         let named = ClusterKeyStatus { number: 3, print, used: true, due: false };
-        assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
+        assert!(
+            keys.activate_pending_cluster_key(data.path(), &named)
+                .unwrap_or_else(|e| panic!("{e}"))
+        );
         assert_eq!(keys.cluster.missing_key_number(), 0, "nobody needed it yet");
         assert!(matches!(keys.cluster.open(&sealed), Err(NodeKeyError::UnknownKey(2))));
         assert_eq!(keys.cluster.missing_key_number(), 2);
-        keys.store_earlier_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
+        keys.store_earlier_cluster_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!((keys.cluster.missing_key_number(), keys.cluster.newest_key_number()), (0, 3));
         let keys = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
         assert!(keys.cluster.open(&sealed).is_ok());

@@ -414,9 +414,13 @@ impl Settings {
                 "advertise",
                 "it must be given, because `listen` means every address",
             ),
-            (self.rpc.origins.iter().all(|o| is_origin(o)), "rpc.origins", "not SCHEME://HOST"),
             (
-                self.rpc.hosts.iter().all(|h| is_host(h) || is_ipv6(h)),
+                self.rpc.origins.iter().all(|o| is_valid_http_origin(o)),
+                "rpc.origins",
+                "not SCHEME://HOST",
+            ),
+            (
+                self.rpc.hosts.iter().all(|h| is_ipv4_or_dns_name(h) || is_ipv6(h)),
                 "rpc.hosts",
                 "not a host without port",
             ),
@@ -444,7 +448,11 @@ impl Settings {
             ),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
-            (exec.plugin_entries().all(is_plugin_entry), "exec.plugins", "each is NAME[:USER]"),
+            (
+                exec.plugin_entries().all(is_valid_plugin_entry),
+                "exec.plugins",
+                "each is NAME[:USER]",
+            ),
             (exec.output_bytes_max.0 >= 64 << 10, "exec.output_bytes_max", "at least 64KiB"),
             (self.history.bytes_max.0 >= 64 << 20, "history.bytes_max", "at least 64MiB"),
             (disk.free_percent_min <= 50, "disk.free_percent_min", "at most 50"),
@@ -469,12 +477,12 @@ pub fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match inner {
         Some(address) => address.parse::<std::net::Ipv6Addr>().ok().map(|_| (address, port)),
-        None => is_host(host).then_some((host, port)),
+        None => is_ipv4_or_dns_name(host).then_some((host, port)),
     }
 }
 
 /// Whether a string is an IPv4 address or a DNS name, without port.
-fn is_host(text: &str) -> bool {
+fn is_ipv4_or_dns_name(text: &str) -> bool {
     (1..=253).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.'))
 }
@@ -484,15 +492,15 @@ fn is_ipv6(text: &str) -> bool {
     text.parse::<std::net::Ipv6Addr>().is_ok()
 }
 
-fn is_plugin_entry((name, user): (&str, Option<&str>)) -> bool {
+fn is_valid_plugin_entry((name, user): (&str, Option<&str>)) -> bool {
     user != Some("") && (name == "*" || tiebeam_proto::plugin::check_plugin_name(name).is_ok())
 }
 
-fn is_origin(text: &str) -> bool {
+fn is_valid_http_origin(text: &str) -> bool {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     host.is_some_and(|host| {
         let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        address.map_or(is_host(host), is_ipv6) || split_host_port(host).is_some()
+        address.map_or(is_ipv4_or_dns_name(host), is_ipv6) || split_host_port(host).is_some()
     })
 }
 

@@ -5,7 +5,7 @@
 //! authenticated as associated data. The only I/O is reading the passphrase file.
 
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{ClusterKeys, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
 use crate::local::secret_wrapper::Secret;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -61,7 +61,7 @@ struct EncryptedBackupKeys {
 
 /// The decrypted keys of a backup.
 pub struct DecryptedBackupKeys {
-    pub cluster: ClusterKeys,
+    pub cluster: ClusterKeyRingHandle,
     /// The CA's private key (PEM), if the backup's node had it.
     pub ca_key: Option<Secret<String>>,
 }
@@ -86,7 +86,7 @@ pub fn read_passphrase(file: &Path) -> Result<Secret<String>, BackupKeyEncryptio
 /// # Errors
 /// The system's random generator or a cryptographic operation fails.
 pub fn encrypt_keys(
-    cluster: &ClusterKeys,
+    cluster: &ClusterKeyRingHandle,
     ca_key: Option<&Secret<String>>,
     passphrase: &Secret<String>,
 ) -> Result<Vec<u8>, BackupKeyEncryptionError> {
@@ -144,7 +144,8 @@ pub fn decrypt_keys(
     let (cluster, ca_key) = plain.split_once(char::from(SEPARATOR)).ok_or_else(malformed)?;
     let cluster = Secret::new(cluster.to_owned());
     Ok(DecryptedBackupKeys {
-        cluster: ClusterKeys::from_text(&cluster).map_err(BackupKeyEncryptionError::Key)?,
+        cluster: ClusterKeyRingHandle::from_text(&cluster)
+            .map_err(BackupKeyEncryptionError::Key)?,
         ca_key: (!ca_key.is_empty()).then(|| Secret::new(ca_key.to_owned())),
     })
 }
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     fn keys_are_encrypted_and_need_the_right_passphrase() {
-        let cluster = ClusterKeys::generate().unwrap();
+        let cluster = ClusterKeyRingHandle::generate().unwrap();
         let ca_key = Secret::new("-----BEGIN PRIVATE KEY-----".to_owned());
         let right = Secret::new("correct horse battery".to_owned());
         let part = encrypt_keys(&cluster, Some(&ca_key), &right).unwrap();

@@ -17,7 +17,7 @@ mod tests;
 use crate::local::ca::{self, CaError};
 use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::{NodeKeyError, NodeKeys};
-use crate::local::node_identity::{Identity, IdentityError};
+use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
@@ -31,7 +31,7 @@ use tiebeam_core::State;
 use tiebeam_core::bucket_files::{PLUGIN_BUCKET, bucket_of};
 use tiebeam_proto::chain;
 use tiebeamd_store::blobs::is_digest;
-use tiebeamd_store::file_store::FileStore;
+use tiebeamd_store::file_store::FirmwareAndBucketFileStore;
 use tiebeamd_store::history::backup_files::{self, HistoryBackupFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
@@ -62,7 +62,7 @@ pub enum BackupError {
     Folder(#[source] ProcessOrDataDirError),
     /// The directory has no valid node identity.
     #[error("this is no node's data folder")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
     /// State cannot be rebuilt from the snapshot and the log.
     #[error("this node's state cannot be read from its snapshot and log")]
     Replay(#[source] OfflineStateLoadError),
@@ -129,7 +129,7 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     let passphrase = passphrase.map_err(BackupError::Seal)?;
     let mut writer = BackupWriter::create(&options.to, wall_now()).map_err(BackupError::File)?;
     let BackupStateAndHistory { replayed, pieces, left_out } =
-        read_content_with_retries(data, identity.raft_id())?;
+        read_backup_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
     let add = |result: Result<(), BackupFileError>| result.map_err(BackupError::File);
     add(writer.add_bytes(archive_format::STATE, &tiebeam_core::state_snapshot::encode(state)))?;
@@ -198,7 +198,10 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
 
 /// Rereads the data directory until the replayed State includes every entry that was in the log at
 /// the first read. Accepts an older State once the attempts run out, or if no daemon is running.
-fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupStateAndHistory, BackupError> {
+fn read_backup_content_with_retries(
+    data: &Path,
+    own: u64,
+) -> Result<BackupStateAndHistory, BackupError> {
     let mut wanted = None;
     for nth in 1.. {
         let attempt = read_backup_content(data, own);
@@ -306,7 +309,7 @@ fn add_bucket_files(
     state: &State,
     writer: &mut BackupWriter,
 ) -> Result<usize, BackupError> {
-    let store = FileStore::new(&options.data);
+    let store = FirmwareAndBucketFileStore::new(&options.data);
     let mut added = BTreeSet::new();
     let files = state.files.iter().map(|(path, file)| (&**path, file.content()));
     let files = files.filter(|(path, _)| options.with_files || bucket_of(path) == PLUGIN_BUCKET);

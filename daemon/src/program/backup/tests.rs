@@ -255,7 +255,7 @@ async fn a_backup_includes_a_pending_cluster_key() {
     let next = keys.cluster.generate_next(0).unwrap();
     let print = next.fingerprint(2).unwrap();
     let secret = next.seal(b"secret").unwrap();
-    keys.store_next_key(data, next).unwrap();
+    keys.store_pending_cluster_key(data, next).unwrap();
     let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let state = State { shared_key, ..State::default() };
     let words = Secret::new("correct horse battery".to_owned());

@@ -121,7 +121,7 @@ impl DevDemoEnvironment {
 }
 
 /// Builds a tar archive of the example plug-in in `etc/plugins/disk`.
-fn sample_plugin() -> std::io::Result<Vec<u8>> {
+fn build_sample_plugin_archive() -> std::io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, mode, text) in [
         ("plugin.yaml", 0o644, include_str!("../../../../etc/plugins/disk/plugin.yaml")),
@@ -149,7 +149,9 @@ async fn add_sample_template(
 }
 
 async fn add_sample_config(client: &DevClusterAdminClient) -> Result<(), DevAdminCallError> {
-    client.upload("plugins/disk-1.0.tar", sample_plugin().unwrap_or_default()).await?;
+    client
+        .upload("plugins/disk-1.0.tar", build_sample_plugin_archive().unwrap_or_default())
+        .await?;
     let plugin = json!({"file": "disk-1.0.tar"});
     client.run_job_with_reason("plugin_add", plugin, Some("set up the demo")).await?;
     let bucket = json!({"bucket_name": "site", "public": true});

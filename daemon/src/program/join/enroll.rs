@@ -9,7 +9,7 @@ use crate::local::ca::{self, CaError};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, chain_from_pem};
 use crate::local::hardening::{self, DataDirLock, ProcessOrDataDirError};
 use crate::local::keys::{self, NodeKeyError, NodeKeys};
-use crate::local::node_identity::{self, Identity, IdentityError};
+use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
@@ -117,7 +117,7 @@ pub enum JoinError {
     Replica(#[source] RaftRecoveryError),
     /// The identity cannot be written.
     #[error("the identity cannot be written")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
 }
 
 /// Joins the cluster and initializes the data directory.

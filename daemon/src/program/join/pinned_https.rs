@@ -189,7 +189,12 @@ impl ServerCertVerifier for PinnedCaVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::check_signature(&crypto_provider(), message, leaf, signature)
+        node_cert_checks::verify_tls13_handshake_signature(
+            &crypto_provider(),
+            message,
+            leaf,
+            signature,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

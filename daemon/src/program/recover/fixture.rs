@@ -6,8 +6,8 @@ use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, JobSubmission, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
-    RaftProposalHeader, SingleEntryJobProposal,
+    Body, JobReadsWritesAndOutput, JobSubmission, MarkJobsCommittedProposal, PlannedStateWrite,
+    Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
@@ -41,8 +41,11 @@ pub(crate) async fn init_single_node_dir() -> ScratchFolder {
 pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
     let submission = JobSubmission { master: 12, term: 3, ..fixture::config_set_submission(state) };
     let write = PlannedStateWrite::Set { path: format!("app/n{index}"), value: json!(index) };
-    let plan =
-        JobPlan { error: None, writes: vec![write], ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+    let plan = JobReadsWritesAndOutput {
+        error: None,
+        writes: vec![write],
+        ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+    };
     let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };
     let header = RaftProposalHeader { wall: Time(5), elapsed_us: 1, proposer: 12 };
     Proposal { header, body: Body::RunOnce(Box::new(run)) }

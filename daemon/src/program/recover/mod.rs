@@ -20,7 +20,7 @@ mod tests;
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, ProcessOrDataDirError};
 use crate::local::keys::{NodeKeyError, NodeKeys};
-use crate::local::node_identity::{self, Identity, IdentityError};
+use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
 use crate::local::wall_clock::wall_now;
@@ -62,7 +62,7 @@ pub enum ClusterRecoveryError {
     Folder(#[source] ProcessOrDataDirError),
     /// The node's identity cannot be read or written.
     #[error("this is no node's data folder")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
     /// State cannot be reconstructed from the snapshot and the log.
     #[error("this node's state cannot be read from its snapshot and log")]
     Replay(#[source] OfflineStateLoadError),
@@ -218,7 +218,7 @@ fn run_only_voter_recovery(
         // If the replicated state names a newer cluster key than this node has activated, activate
         // that key now. The log entries that were just replayed may contain secrets encrypted with
         // it.
-        keys.activate_next_key(data, &replayed.state.shared_key)
+        keys.activate_pending_cluster_key(data, &replayed.state.shared_key)
             .map_err(ClusterRecoveryError::Keys)?;
     }
     rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
@@ -369,8 +369,9 @@ fn rewrite_history_tail(
         }
         let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
-        let records =
-            state.restart_as_single_node(&build(floor)?).map_err(ClusterRecoveryError::Config)?;
+        let records = state
+            .reset_to_single_node_cluster(&build(floor)?)
+            .map_err(ClusterRecoveryError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }

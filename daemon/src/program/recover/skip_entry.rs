@@ -8,7 +8,7 @@
 use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
 use crate::local::hardening::{self, ProcessOrDataDirError};
-use crate::local::node_identity::{Identity, IdentityError};
+use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -37,7 +37,7 @@ pub enum SkipRaftEntryError {
     Folder(#[source] ProcessOrDataDirError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
-    Identity(#[source] IdentityError),
+    Identity(#[source] NodeIdentityFileError),
     /// Snapshot or log cannot be read.
     #[error("snapshot and log cannot be read")]
     Read(#[source] OfflineStateLoadError),

@@ -5,7 +5,7 @@ use super::fixture::{
 };
 use super::skip_entry::{SkipEntryOptions, SkipEntryOutcome, SkipRaftEntryError, skip_entry};
 use super::*;
-use crate::local::keys::ClusterKeys;
+use crate::local::keys::ClusterKeyRingHandle;
 use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::Value;
 use tiebeam_core::apply::cluster_recovery::GAP;
@@ -133,7 +133,10 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
             match stopped {
                 Err(ClusterRecoveryError::Stopped(_)) => {
                     let unfinished = Identity::read(folder.path());
-                    assert!(matches!(unfinished, Err(IdentityError::Unfinished(_))), "{step}");
+                    assert!(
+                        matches!(unfinished, Err(NodeIdentityFileError::Unfinished(_))),
+                        "{step}"
+                    );
                 }
                 Ok(_) => break,
                 Err(other) => panic!("{step}: {other}"),
@@ -163,12 +166,12 @@ async fn recovery_without_the_ca_key_requires_a_new_ca() {
 
 #[tokio::test]
 async fn secrets_sealed_with_a_pending_key_survive_recovery() {
-    let next = ClusterKeys::generate().unwrap().generate_next(0).unwrap();
+    let next = ClusterKeyRingHandle::generate().unwrap().generate_next(0).unwrap();
     let print = next.fingerprint(2).unwrap();
     let secret = next.seal(b"secret").unwrap();
     let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let folder = survivor_dir_with(|state| state.shared_key = shared_key).await;
-    NodeKeys::load(folder.path()).unwrap().store_next_key(folder.path(), next).unwrap();
+    NodeKeys::load(folder.path()).unwrap().store_pending_cluster_key(folder.path(), next).unwrap();
     become_only_voter(&recover_request(&folder)).unwrap();
     let keys = NodeKeys::load(folder.path()).unwrap();
     assert!(keys.cluster.newest_key_number() > 2, "the dropped members have that one, too");

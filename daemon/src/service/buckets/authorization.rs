@@ -14,17 +14,17 @@ use subtle::ConstantTimeEq;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY};
 use tiebeam_core::job_declaration::Params;
-use tiebeamd_front::bucket_request::{BucketError, BucketOperation, BucketRequest};
+use tiebeamd_front::bucket_request::{BucketHttpError, BucketOperation, BucketRequest};
 use tiebeamd_front::service_trait::{AuthenticatedCaller, LoginError, RequestCredentials};
 use zeroize::Zeroizing;
 
-fn login_error() -> BucketError {
+fn login_error() -> BucketHttpError {
     let text = "log in as r or w with the bucket's password, or as a user in exabfsadm";
-    BucketError::new(StatusCode::UNAUTHORIZED, text)
+    BucketHttpError::new(StatusCode::UNAUTHORIZED, text)
 }
 
-fn busy_error() -> BucketError {
-    BucketError::unavailable("too many logins wait to be verified; try again")
+fn busy_error() -> BucketHttpError {
+    BucketHttpError::unavailable("too many logins wait to be verified; try again")
 }
 
 async fn log_in_to_bucket(
@@ -33,7 +33,7 @@ async fn log_in_to_bucket(
     (bucket, key): (&str, &'static str),
     password: &str,
     source: &str,
-) -> Result<Arc<AuthenticatedCaller>, BucketError> {
+) -> Result<Arc<AuthenticatedCaller>, BucketHttpError> {
     let stored =
         decrypt_secret::<String>(engine, state, &[SECTION, bucket, key]).map(Zeroizing::new);
     // Compare digests and not the passwords themselves. Digests have a fixed length, so the
@@ -41,7 +41,7 @@ async fn log_in_to_bucket(
     let digest = |text: &str| engine.keys.cluster.keyed_digest(text.as_bytes());
     let is_right = stored
         .is_some_and(|stored| digest(&stored).as_bytes().ct_eq(digest(password).as_bytes()).into());
-    let user = bucket_files::history_user_for_bucket(bucket);
+    let user = bucket_files::pseudo_user_for_bucket(bucket);
     let revision = state.user_entry_revision(&user).unwrap_or(0);
     let engine = engine.clone();
     let source = source.to_owned();
@@ -69,7 +69,7 @@ pub(super) async fn authorize(
     state: &State,
     request: &mut BucketRequest,
     bucket: &str,
-) -> Result<(), BucketError> {
+) -> Result<(), BucketHttpError> {
     let source = format_request_source(request.call.source);
     let is_read = request.operation == BucketOperation::Read;
     let (caller, rights) = match request.credentials.take().ok_or_else(login_error)? {
@@ -91,7 +91,7 @@ pub(super) async fn authorize(
     };
     if let Err(why) = rights {
         engine.auth.audit_denial(&caller.user, &source, &format!("bucket {bucket}"));
-        return Err(BucketError::new(StatusCode::FORBIDDEN, why));
+        return Err(BucketHttpError::new(StatusCode::FORBIDDEN, why));
     }
     if let Some(scheme) = request.scheme {
         let headers = &mut Arc::make_mut(&mut request.call.facts).headers;

@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, BucketFile};
-use tiebeamd_front::bucket_request::{BucketError, BucketReply, SILENCE_MAX};
+use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, SILENCE_MAX};
 use tiebeamd_front::http_response::ByteStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -83,8 +83,9 @@ pub(super) async fn open_file(
     path: &str,
     limits: &'static BucketDownloadLimits,
     stop: CancellationToken,
-) -> Result<BucketReply, BucketError> {
-    let not_found = || BucketError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
+) -> Result<BucketReply, BucketHttpError> {
+    let not_found =
+        || BucketHttpError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
     let content = state.files.get(path).map(BucketFile::content).ok_or_else(not_found)?;
     let permit = acquire_transfer_permit(&limits.transfers).await?;
     let sha256 = content.sha256.to_string();
@@ -95,10 +96,10 @@ pub(super) async fn open_file(
     };
     let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
     let file = opened.map_err(|error| match error {
-        FileReplicationError::Missing => BucketError::unavailable(format!(
+        FileReplicationError::Missing => BucketHttpError::unavailable(format!(
             "{path} is listed, but no node that answers has it; start them all, or upload it again"
         )),
-        other => BucketError::unavailable(format!("this node cannot get {path}: {other}")),
+        other => BucketHttpError::unavailable(format!("this node cannot get {path}: {other}")),
     })?;
     let read = Box::new(move |range| stream_range(file, range, limits, permit, stop));
     Ok(BucketReply::File { sha256, bytes: content.bytes, read })

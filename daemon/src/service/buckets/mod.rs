@@ -11,7 +11,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files;
 use tiebeamd_front::bucket_request::{
-    BucketError, BucketOperation, BucketReply, BucketRequest, SILENCE_MAX, UploadBody,
+    BucketHttpError, BucketOperation, BucketReply, BucketRequest, SILENCE_MAX, UploadBody,
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -24,17 +24,17 @@ const READ_INDEX_ATTEMPTS: u32 = 10;
 
 async fn acquire_transfer_permit(
     permits: &'static Semaphore,
-) -> Result<SemaphorePermit<'static>, BucketError> {
+) -> Result<SemaphorePermit<'static>, BucketHttpError> {
     let permit = tokio::time::timeout(SILENCE_MAX, permits.acquire()).await;
     permit.ok().and_then(Result::ok).ok_or_else(|| {
-        BucketError::unavailable(format!("this node runs {TRANSFERS_MAX} transfers; try again"))
+        BucketHttpError::unavailable(format!("this node runs {TRANSFERS_MAX} transfers; try again"))
     })
 }
 
 /// Returns the replicated state after a linearizable read, so that a download sees every
 /// acknowledged upload. Without a master, returns this node's local state, so that downloads keep
 /// working without a quorum.
-async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, BucketError> {
+async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, BucketHttpError> {
     for _ in 0..READ_INDEX_ATTEMPTS {
         if engine.cluster.online_leader().is_none() {
             return Ok(engine.applied.state());
@@ -45,23 +45,23 @@ async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, Buck
             _ => tokio::time::sleep_until(until).await,
         }
     }
-    Err(BucketError::unavailable("this node is behind the master; use another one"))
+    Err(BucketHttpError::unavailable("this node is behind the master; use another one"))
 }
 
-fn stopping_error() -> BucketError {
-    BucketError::unavailable("this node is stopping; use another one")
+fn stopping_error() -> BucketHttpError {
+    BucketHttpError::unavailable("this node is stopping; use another one")
 }
 
-fn no_bucket_error(name: &str) -> BucketError {
+fn no_bucket_error(name: &str) -> BucketHttpError {
     let text = bucket_files::BucketUploadError::NoBucket(name.to_owned());
-    BucketError::new(StatusCode::NOT_FOUND, text)
+    BucketHttpError::new(StatusCode::NOT_FOUND, text)
 }
 
 pub(super) async fn handle_request(
     engine: Arc<Engine>,
     mut request: BucketRequest,
     body: &mut UploadBody,
-) -> Result<BucketReply, BucketError> {
+) -> Result<BucketReply, BucketHttpError> {
     let path = std::mem::take(&mut request.path);
     let bucket = bucket_files::bucket_of(&path);
     let is_read = request.operation == BucketOperation::Read;
@@ -71,7 +71,7 @@ pub(super) async fn handle_request(
         true => bucket_files::check_bucket_name(bucket),
         false => bucket_files::check_file_path(&path),
     };
-    checked.map_err(|rule| BucketError::new(StatusCode::BAD_REQUEST, rule))?;
+    checked.map_err(|rule| BucketHttpError::new(StatusCode::BAD_REQUEST, rule))?;
     let state = linearizable_or_local_state(&engine).await?;
     // Two kinds of request need no login. One is a read of a public bucket. The other is a request
     // on the BucketFS port for the list of buckets or for an unknown bucket, because BucketFS

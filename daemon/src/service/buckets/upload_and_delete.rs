@@ -22,7 +22,7 @@ use tiebeam_core::bucket_files::{BucketUploadError, FILE_BYTES_MAX, FileDigestAn
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
-use tiebeamd_front::bucket_request::{BucketError, BucketReply, UploadBody};
+use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, UploadBody};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tiebeamd_store::crash_point::crash_point;
 use tiebeamd_store::file_store::FileStoreCommitReceipt;
@@ -36,7 +36,7 @@ const MASTER_WAIT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const JOB_ATTEMPTS_MAX: u32 = 3;
 
-fn file_put_error_to_http(refusal: BucketUploadError) -> BucketError {
+fn file_put_error_to_http(refusal: BucketUploadError) -> BucketHttpError {
     let status = match refusal {
         BucketUploadError::InvalidPath(_) => StatusCode::BAD_REQUEST,
         BucketUploadError::NoBucket(_) => StatusCode::NOT_FOUND,
@@ -44,20 +44,20 @@ fn file_put_error_to_http(refusal: BucketUploadError) -> BucketError {
         BucketUploadError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         BucketUploadError::TooManyFiles => StatusCode::INSUFFICIENT_STORAGE,
     };
-    BucketError::new(status, refusal)
+    BucketHttpError::new(status, refusal)
 }
 
-fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketError {
+fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketHttpError {
     match error.into() {
-        FileReplicationError::DiskFull => BucketError::new(
+        FileReplicationError::DiskFull => BucketHttpError::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "this node's disk has no room for the file; make room, or lower disk.free_bytes_min",
         ),
-        other => BucketError::unavailable(format!("this node cannot store the file: {other}")),
+        other => BucketHttpError::unavailable(format!("this node cannot store the file: {other}")),
     }
 }
 
-fn rpc_error_to_http(error: RpcError) -> BucketError {
+fn rpc_error_to_http(error: RpcError) -> BucketHttpError {
     let status = match error.code {
         ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
@@ -65,11 +65,11 @@ fn rpc_error_to_http(error: RpcError) -> BucketError {
         _ if error.is_no_such() => StatusCode::NOT_FOUND,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    BucketError::new(status, error.with_hint())
+    BucketHttpError::new(status, error.with_hint())
 }
 
 /// Reads about `BATCH_BYTES` of the request body. Returns an empty batch at the end of the body.
-async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketError> {
+async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketHttpError> {
     let mut batch = Vec::new();
     while batch.len() < BATCH_BYTES
         && let Some(chunk) = body.next_chunk().await?
@@ -83,7 +83,7 @@ async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketError> {
 async fn receive_upload(
     engine: &Engine,
     body: &mut UploadBody,
-) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketError> {
+) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketHttpError> {
     let mut file = with_file_store(engine, |store| store.begin_receive())
         .await
         .map_err(store_error_to_http)?;
@@ -108,14 +108,15 @@ async fn receive_upload(
     Ok((content, receipt))
 }
 
-async fn wait_for_master(engine: &Engine) -> Result<(), BucketError> {
+async fn wait_for_master(engine: &Engine) -> Result<(), BucketHttpError> {
     let elected = async {
         while engine.cluster.online_leader().is_none() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     let waited = tokio::time::timeout(MASTER_WAIT, elected).await;
-    waited.map_err(|_| BucketError::unavailable("there is no master now, so no file can change"))
+    waited
+        .map_err(|_| BucketHttpError::unavailable("there is no master now, so no file can change"))
 }
 
 /// Runs `file_put` or `file_delete` on the master, then waits until the reachable members have
@@ -126,9 +127,9 @@ async fn run_file_job(
     job: &str,
     path: &str,
     mut params: Value,
-) -> Result<BucketReply, BucketError> {
+) -> Result<BucketReply, BucketHttpError> {
     params["path"] = json!(path);
-    let request_id = engine.keys.cluster.generate_nonce().map_err(BucketError::unavailable)?;
+    let request_id = engine.keys.cluster.generate_nonce().map_err(BucketHttpError::unavailable)?;
     let arguments = vec![json!(job), json!({"params": params, "request_id": request_id})];
     let mut attempts = 1;
     let answer = loop {
@@ -143,16 +144,18 @@ async fn run_file_job(
             answer => break answer.map_err(rpc_error_to_http)?,
         }
     };
-    let result = ResultObject::deserialize(answer).map_err(BucketError::unavailable)?;
+    let result = ResultObject::deserialize(answer).map_err(BucketHttpError::unavailable)?;
     let ResultObject { result_jobid: job, result_desc: why, .. } = result;
     match result.result_code {
         0 => crash_point("upload.job.after"),
-        UNFINISHED => return Err(BucketError::unavailable(format!("job {job} has not ended yet"))),
-        _ => return Err(BucketError::new(StatusCode::CONFLICT, format!("job {job}: {why}"))),
+        UNFINISHED => {
+            return Err(BucketHttpError::unavailable(format!("job {job} has not ended yet")));
+        }
+        _ => return Err(BucketHttpError::new(StatusCode::CONFLICT, format!("job {job}: {why}"))),
     }
     let request = BucketFileSyncRequest { path: path.to_owned(), job };
     call.stop
-        .run_until_cancelled(upload_replication::sync_on_online_members(engine, &request))
+        .run_until_cancelled(upload_replication::sync_file_on_online_members(engine, &request))
         .await;
     Ok(BucketReply::Done)
 }
@@ -162,9 +165,9 @@ pub(super) async fn upload(
     mut call: RpcCallContext,
     path: &str,
     body: &mut UploadBody,
-) -> Result<BucketReply, BucketError> {
+) -> Result<BucketReply, BucketHttpError> {
     let announced = body.content_length().unwrap_or(0);
-    engine.applied.state().check_file_put(path, announced).map_err(file_put_error_to_http)?;
+    engine.applied.state().check_bucket_upload(path, announced).map_err(file_put_error_to_http)?;
     if !fetch::has_room_for(engine, announced) {
         return Err(store_error_to_http(FileReplicationError::DiskFull));
     }
@@ -175,8 +178,8 @@ pub(super) async fn upload(
         crash_point("upload.store.after");
         upload_replication::store_on_majority(engine, content, receipt).await.map_err(
             |refusal| match refusal.has_full_disk {
-                true => BucketError::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
-                false => BucketError::unavailable(refusal),
+                true => BucketHttpError::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
+                false => BucketHttpError::unavailable(refusal),
             },
         )?;
         crash_point("upload.majority.after");
@@ -187,7 +190,7 @@ pub(super) async fn upload(
     run_file_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
         // The job may have failed because the bucket changed during the upload. Repeat the initial
         // check, so that the client gets the specific HTTP status for that case.
-        let recheck = engine.applied.state().check_file_put(path, content.bytes);
+        let recheck = engine.applied.state().check_bucket_upload(path, content.bytes);
         recheck.err().map_or(error, file_put_error_to_http)
     })
 }
@@ -196,6 +199,6 @@ pub(super) async fn delete(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     path: &str,
-) -> Result<BucketReply, BucketError> {
+) -> Result<BucketReply, BucketHttpError> {
     run_file_job(engine, call, "file_delete", path, json!({})).await
 }

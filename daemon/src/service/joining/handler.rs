@@ -100,7 +100,10 @@ async fn admit_joining_node(
 ) -> Result<JoinResponse, JoinRefusal> {
     let verified = match verify_join_request(engine, &call) {
         Err(JoinRefusal::Token) => {
-            engine.auth.audit_and_delay_join(&submit::format_request_source(call.source)).await;
+            engine
+                .auth
+                .audit_and_delay_failed_join(&submit::format_request_source(call.source))
+                .await;
             return Err(JoinRefusal::Token);
         }
         verified => verified?,

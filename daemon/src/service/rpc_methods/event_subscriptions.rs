@@ -3,7 +3,7 @@
 //! The subscriber's permissions are checked for each event at delivery.
 
 use super::arguments::RpcArguments;
-use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, until_revoked};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, wait_until_caller_revoked};
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::event_subscriptions::POLL_S;
@@ -59,7 +59,7 @@ const PAGE_SIZE: usize = 256;
 /// the newest event.
 fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
-    SubscriberCursor { cursor, progress_count: engine.metrics.progress.updates_so_far() }
+    SubscriberCursor { cursor, progress_count: engine.metrics.progress.total_update_count() }
 }
 
 fn parse_filter(
@@ -132,7 +132,7 @@ fn next_event_page(
         };
         let ancestors = engine.ancestor_job_ids(&job);
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
-        filter.selects_one_of_job_ids(&[job]) || filter.selects_one_of_job_ids(&ancestors)
+        filter.allows_any_of_job_ids(&[job]) || filter.allows_any_of_job_ids(&ancestors)
     });
     (out, SubscriberCursor { cursor, progress_count: update_count })
 }
@@ -229,7 +229,7 @@ async fn long_poll_events(
     let _waits = engine.wait_limits.acquire(user)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
     let mut watcher = EventAndProgressWatcher::from_now(&engine);
-    let mut revoked = std::pin::pin!(until_revoked(&engine, &call));
+    let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
     let mut found = loop {
         let (found, next) = next_event_page(&engine, user, &filter, at);
         let moved = next != at;

@@ -133,7 +133,7 @@ fn search_history(
         if is_hidden(&record, *listing) {
             return false;
         }
-        add_record_fields(summary, &record, *listing);
+        add_unindexed_summary_fields(summary, &record, *listing);
         true
     });
     page.records
@@ -225,7 +225,7 @@ fn matches_filter(record: &JobRecord, request: &HistorySearchRequest) -> bool {
 fn is_hidden(record: &JobRecord, listing: JobListingOptions) -> bool {
     listing.hides_child_jobs && record.part_of().is_some()
         || listing.hides_dry_runs && record.mode == Mode::DryRun
-        || listing.hides_bookkeeping && job_subject::is_bookkeeping(record)
+        || listing.hides_bookkeeping && job_subject::is_bookkeeping_job(record)
 }
 
 fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOptions) -> Value {
@@ -240,13 +240,17 @@ fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOption
         "revision": record.result.result_revision,
         "reason": record.reason,
     });
-    add_record_fields(&mut summary, record, listing);
+    add_unindexed_summary_fields(&mut summary, record, listing);
     summary
 }
 
 /// Adds to a job's summary the fields that the history's indexes do not store: a child job's
 /// parent, a dry run's mode and, if `listing` asks for details, the job's subject and error.
-fn add_record_fields(summary: &mut Value, record: &JobRecord, listing: JobListingOptions) {
+fn add_unindexed_summary_fields(
+    summary: &mut Value,
+    record: &JobRecord,
+    listing: JobListingOptions,
+) {
     if listing.has_details {
         job_subject::add_subject_fields(summary, record);
         if let Some(error) = job_subject::short_error(record) {

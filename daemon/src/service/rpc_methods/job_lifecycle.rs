@@ -3,7 +3,7 @@
 use super::arguments::RpcArguments;
 use super::{
     RpcLoginRequirement, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
-    secret_reveal, until_revoked_or_isolated,
+    secret_reveal, wait_until_revoked_or_isolated,
 };
 use crate::cluster::ApplyWaiterCountGuard;
 use crate::engine::Engine;
@@ -158,7 +158,7 @@ async fn job_exec(
         tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
             .map(|job| &job.declaration);
     let numbers = declaration.map(|job| {
-        tiebeam_core::job_call_validation::warn_about_non_string_values(job, &kwargs.params)
+        tiebeam_core::job_call_validation::non_string_value_warnings(job, &kwargs.params)
     });
     let started = submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?;
     let until = wait.map(|wait| tokio::time::Instant::now() + wait);
@@ -191,7 +191,7 @@ async fn job_exec(
 
 /// The log index of a job's config change, if the change is not yet marked committed.
 fn uncommitted_change_log_index(engine: &Engine, id: &str) -> Option<u64> {
-    tiebeam_executor::commit_wait::uncommitted_change_index(&engine.applied.state(), id)
+    tiebeam_executor::commit_wait::change_index_awaiting_members(&engine.applied.state(), id)
 }
 
 /// Waits until the config change of an ended job is committed, and returns the job's result. A node
@@ -213,7 +213,7 @@ async fn wait_for_committed_result(
             job_result_visibility::job_result_for_user(engine, call, &record)
         });
     };
-    match engine.cluster.wait_committed(index).await {
+    match engine.cluster.wait_for_cluster_wide_apply(index).await {
         Some(progress) => {
             let pending = progress.pending.into_iter().map(|(node, _)| node);
             answer.result_nodes_pending = pending.collect();
@@ -225,7 +225,8 @@ async fn wait_for_committed_result(
 
 /// Whether the config change of an ended job is committed. Also true if the job changed nothing.
 fn is_change_committed(engine: &Engine, id: &str) -> bool {
-    uncommitted_change_log_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
+    uncommitted_change_log_index(engine, id)
+        .is_none_or(|index| engine.cluster.is_applied_cluster_wide(index))
 }
 
 fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
@@ -276,7 +277,7 @@ async fn wait_for_job(
         _ = end => {}
         () = limit => {}
         () = call.stop.cancelled() => {}
-        () = until_revoked_or_isolated(engine, call) => return None,
+        () = wait_until_revoked_or_isolated(engine, call) => return None,
     }
     engine.job_record(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
 }
@@ -302,7 +303,8 @@ async fn job_wait(
         return Ok(json!(false));
     }
     let Some(index) = uncommitted_change_log_index(&engine, id) else { return Ok(json!(true)) };
-    let committed = tokio::time::timeout_at(until, engine.cluster.wait_committed(index)).await;
+    let committed =
+        tokio::time::timeout_at(until, engine.cluster.wait_for_cluster_wide_apply(index)).await;
     Ok(json!(matches!(committed, Ok(Some(_)))))
 }
 

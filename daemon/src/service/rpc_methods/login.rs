@@ -95,7 +95,7 @@ async fn user_login(
         Err(_) => return Err(invalid_login_error()),
     };
     crate::engine::login_validity::store_rehashed_password(&engine, &login).await;
-    key_rotation::wait_for_rotation(&engine).await;
+    key_rotation::wait_for_key_rotation_end(&engine).await;
     let default_s =
         general_settings::integer_setting(&engine.applied.state().config, "login", "token_ttl_s");
     let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_s)));
@@ -169,8 +169,8 @@ async fn set_first_password(
     let state = engine.applied.state();
     let hash = crate::local::keys::hash_one_time_secret(a.required_string(1)?);
     let credential = state.credentials.get(name.as_str());
-    let stored =
-        credential.and_then(|credential| credential.one_time_hash(engine.now_for_expiry()));
+    let stored = credential
+        .and_then(|credential| credential.unexpired_one_time_secret_hash(engine.now_for_expiry()));
     let fits = stored.is_some_and(|kept| {
         use subtle::ConstantTimeEq;
         bool::from(kept.as_bytes().ct_eq(hash.as_bytes()))

@@ -116,17 +116,17 @@ pub(crate) fn caller_name(call: &RpcCallContext) -> &str {
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves when the caller's login is revoked, so that a waiting call can return.
-pub(crate) async fn until_revoked(engine: &Engine, call: &RpcCallContext) {
+pub(crate) async fn wait_until_caller_revoked(engine: &Engine, call: &RpcCallContext) {
     match &call.caller {
         Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
         None => std::future::pending().await,
     }
 }
 
-/// Like [`until_revoked`], but also resolves soon after this node was removed from the cluster, or
-/// lost leadership because its disk hangs. Such a node gets no updates, so a blocking call would
-/// never end.
-pub(crate) async fn until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
+/// Like [`wait_until_caller_revoked`], but also resolves soon after this node was removed from the
+/// cluster, or lost leadership because its disk hangs. Such a node gets no updates, so a blocking
+/// call would never end.
+pub(crate) async fn wait_until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
     let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
     let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;
     let cut_off = async {
@@ -135,7 +135,7 @@ pub(crate) async fn until_revoked_or_isolated(engine: &Engine, call: &RpcCallCon
         }
     };
     tokio::select! {
-        () = until_revoked(engine, call) => {}
+        () = wait_until_caller_revoked(engine, call) => {}
         () = cut_off => {}
     }
 }

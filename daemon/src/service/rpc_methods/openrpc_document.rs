@@ -36,7 +36,7 @@ fn method_object(method: &RpcMethodDeclaration, job_names: &[&str]) -> Value {
         let schema = match position {
             0 if starts_job => json!({"type": "string", "enum": job_names}),
             1 if starts_job => kwargs_schema(job_names),
-            _ => signature_schema(method, position + 1),
+            _ => schema_at_signature_position(method, position + 1),
         };
         json!({"name": name, "schema": schema})
     };
@@ -44,7 +44,7 @@ fn method_object(method: &RpcMethodDeclaration, job_names: &[&str]) -> Value {
         "name": method.name,
         "description": method.help,
         "params": Value::from_iter(method.arguments.iter().enumerate().map(param)),
-        "result": {"name": "result", "schema": signature_schema(method, 0)},
+        "result": {"name": "result", "schema": schema_at_signature_position(method, 0)},
     })
 }
 
@@ -60,7 +60,7 @@ fn kwargs_schema(job_names: &[&str]) -> Value {
 
 /// Builds a JSON schema from the types that the method's XML-RPC signatures have at `position`.
 /// Position 0 is the return value, and the arguments start at 1.
-fn signature_schema(method: &RpcMethodDeclaration, position: usize) -> Value {
+fn schema_at_signature_position(method: &RpcMethodDeclaration, position: usize) -> Value {
     let json_type = |name: &&str| match *name {
         "struct" => Some("object"),
         "int" => Some("integer"),

@@ -16,7 +16,7 @@ use tiebeam_core::{ConfigPath, feature_level};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 
-fn wants_secrets(job: &str, kwargs: &JobCallOptions) -> bool {
+fn requests_secret_reveal(job: &str, kwargs: &JobCallOptions) -> bool {
     job == "config_get" && kwargs.params.get("reveal") == Some(&Value::Bool(true))
 }
 
@@ -24,7 +24,7 @@ pub(super) fn reject_reveal_in_job_start(
     job: &str,
     kwargs: &JobCallOptions,
 ) -> Result<(), RpcError> {
-    match wants_secrets(job, kwargs) {
+    match requests_secret_reveal(job, kwargs) {
         true => Err(RpcError::invalid("reveal", "only job_exec returns secrets")),
         false => Ok(()),
     }
@@ -37,7 +37,7 @@ pub(super) fn path_to_reveal(
     job: &str,
     kwargs: &JobCallOptions,
 ) -> Result<Option<ConfigPath>, RpcError> {
-    if !wants_secrets(job, kwargs) {
+    if !requests_secret_reveal(job, kwargs) {
         return Ok(None);
     }
     if kwargs.volatile || kwargs.dry_run || kwargs.not_before.is_some() {

@@ -23,7 +23,7 @@ impl RaftThread {
         };
         let late = self.offered.iter().filter(is_late).map(|(peer, offer)| (*peer, offer.1));
         for (peer, index) in late.collect::<Vec<_>>() {
-            self.reoffer_snapshot(peer, now);
+            self.allow_snapshot_reoffer(peer, now);
             if index == 0 {
                 self.offered.remove(&peer);
             }
@@ -33,7 +33,7 @@ impl RaftThread {
     /// Lets raft offer a member another snapshot, if the member still needs one. The member may
     /// still be downloading the previous snapshot, so the log entries after that snapshot stay in
     /// memory.
-    pub(super) fn reoffer_snapshot(&mut self, peer: u64, now: Instant) {
+    pub(super) fn allow_snapshot_reoffer(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
         self.node.receive_input(RaftNodeInput::SnapshotSent { peer, delivered: false });
     }

@@ -35,7 +35,7 @@ impl RaftPeerSender for RecordingOutbox {
         index == SNAPSHOT.index
     }
 
-    fn is_commit_awaited(&self) -> bool {
+    fn has_caller_awaiting_commit(&self) -> bool {
         false
     }
 }
@@ -45,7 +45,7 @@ struct LeaderLearnerPair {
     leader: RaftNode,
     thread: RaftThread,
     outbox: Arc<RecordingOutbox>,
-    for_log: Receiver<LogWriterMessage>,
+    for_log: Receiver<RaftLogWriterMessage>,
     for_apply: Receiver<ApplyThreadMessage>,
 }
 
@@ -125,7 +125,7 @@ impl LeaderLearnerPair {
     fn flush_log(&mut self) -> Vec<RaftLogWriteBatch> {
         let mut groups = Vec::new();
         while let Ok(work) = self.for_log.try_recv() {
-            if let LogWriterMessage::Append(group) = work {
+            if let RaftLogWriterMessage::Append(group) = work {
                 self.step_thread(RaftThreadMessage::Persisted(group.number));
                 groups.push(group);
             }

@@ -71,7 +71,7 @@ impl JobsReferencingBlob {
     }
 
     /// Returns the references that are in `other` but not in `self`.
-    pub fn new_refs_in(&self, other: &JobsReferencingBlob) -> JobsReferencingBlob {
+    pub fn refs_only_in(&self, other: &JobsReferencingBlob) -> JobsReferencingBlob {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
         let records = if other.records > self.records { other.records } else { 0 };
@@ -80,7 +80,7 @@ impl JobsReferencingBlob {
 
     /// Adds the references of `more` that are not yet present.
     pub fn merge(&mut self, more: JobsReferencingBlob) {
-        let more = self.new_refs_in(&more);
+        let more = self.refs_only_in(&more);
         self.jobs.extend(more.jobs);
         self.records = self.records.max(more.records);
     }
@@ -117,8 +117,8 @@ mod tests {
         assert_eq!(JobsReferencingBlob::parse(&refs.to_text()), refs);
         assert!(JobsReferencingBlob::parse("").is_empty() && !refs.is_empty());
         let more = JobsReferencingBlob::parse("12.9\n12.10\nrecords 6");
-        assert_eq!(refs.new_refs_in(&more), JobsReferencingBlob::for_job("12.10"));
-        assert_eq!(more.new_refs_in(&refs), JobsReferencingBlob::parse("11.1\nrecords 7"));
+        assert_eq!(refs.refs_only_in(&more), JobsReferencingBlob::for_job("12.10"));
+        assert_eq!(more.refs_only_in(&refs), JobsReferencingBlob::parse("11.1\nrecords 7"));
         let mut all = refs.clone();
         all.merge(more);
         assert_eq!(all, JobsReferencingBlob::parse("11.1\n12.9\n12.10\nrecords 7"));

@@ -107,22 +107,22 @@ impl BlobStore {
         &self.folder
     }
 
-    fn lock_changes(&self) -> MutexGuard<'_, ()> {
+    fn lock_for_mutation(&self) -> MutexGuard<'_, ()> {
         self.shared.change_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_under_replicated(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn lock_under_replicated_set(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.shared.under_replicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a blob as under-replicated, so that it is repaired soon.
     pub fn mark_under_replicated(&self, digest: &str) {
-        self.lock_under_replicated().insert(digest.to_owned());
+        self.lock_under_replicated_set().insert(digest.to_owned());
     }
 
     /// Takes the digests that were marked as under-replicated since the last call.
     pub fn take_under_replicated(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.lock_under_replicated())
+        std::mem::take(&mut self.lock_under_replicated_set())
     }
 
     fn blob_path(&self, digest: &str) -> Result<PathBuf, BlobError> {
@@ -226,7 +226,7 @@ impl BlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<JobsReferencingBlob, BlobError> {
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         self.add_refs_locked(digest, refs)
     }
 
@@ -238,7 +238,7 @@ impl BlobStore {
     ) -> Result<JobsReferencingBlob, BlobError> {
         let path = self.refs_path(digest)?;
         let mut all = self.read_refs(digest)?;
-        let new = all.new_refs_in(refs);
+        let new = all.refs_only_in(refs);
         if new.is_empty() {
             return Ok(all);
         }
@@ -260,7 +260,7 @@ impl BlobStore {
         is_archived: impl Fn(&str) -> bool,
         head: u64,
     ) -> Result<(), BlobError> {
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         let path = self.refs_path(digest)?;
         let refs = self.read_refs(digest)?;
         let folded = refs.clone().collapse_archived_jobs(is_archived, head);
@@ -280,7 +280,7 @@ impl BlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<Option<JobsReferencingBlob>, BlobError> {
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         self.blob_size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
     }
 
@@ -295,7 +295,7 @@ impl BlobStore {
         job: &str,
         source: &Path,
     ) -> Result<bool, BlobError> {
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         if fs::metadata(source).is_ok_and(|found| found.is_file()) {
             self.add_refs_locked(digest, &JobsReferencingBlob::for_job(job))?;
             let target = self.blob_path(digest)?;
@@ -315,7 +315,7 @@ impl BlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<bool, BlobError> {
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         if self.read_refs(digest)? != *refs {
             return Ok(false);
         }
@@ -341,7 +341,7 @@ impl BlobStore {
         if digest_of(&file).map_err(io_error("read", &path))? == digest {
             return Ok(false);
         }
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         let same = |one: &fs::Metadata, other: &fs::Metadata| {
             (one.dev(), one.ino()) == (other.dev(), other.ino())
         };
@@ -378,7 +378,7 @@ impl BlobStore {
             return Err(BlobError::DigestMismatch(incoming.digest()));
         }
         incoming.sync().map_err(io_error("sync", incoming.path()))?;
-        let _lock = self.lock_changes();
+        let _lock = self.lock_for_mutation();
         self.add_refs_locked(digest, refs)?;
         fs::rename(incoming.path(), target).map_err(io_error("rename", incoming.path()))?;
         self.sync_directory()

@@ -4,7 +4,7 @@
 //! closes a transfer writes `closed` first and then reads the other markers. At least one side
 //! therefore sees the other, and no lock is needed.
 
-use super::{FileStore, is_older_than, read_dir_ignoring_errors};
+use super::{FirmwareAndBucketFileStore, is_older_than, read_dir_ignoring_errors};
 use crate::durable_file::sync_folder_io;
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,7 @@ pub enum ImageTransferMarkerKind {
     Closed,
 }
 
-impl FileStore {
+impl FirmwareAndBucketFileStore {
     fn transfer_mark_path(&self, attempt: &str, mark: ImageTransferMarkerKind) -> PathBuf {
         self.folder.join(FOLDER).join(format!("{attempt}.{mark:?}").to_lowercase())
     }

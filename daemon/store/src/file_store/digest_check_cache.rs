@@ -25,7 +25,7 @@ fn inode_key(metadata: &Metadata) -> u64 {
     hash_of((metadata.dev(), metadata.ino()))
 }
 
-fn fingerprint_check_result(metadata: &Metadata, digest: &str, is_intact: bool) -> u64 {
+fn hash_check_result_with_metadata(metadata: &Metadata, digest: &str, is_intact: bool) -> u64 {
     hash_of((metadata.ctime(), metadata.ctime_nsec(), metadata.len(), digest, is_intact))
 }
 
@@ -38,7 +38,7 @@ impl FileDigestCheckCache {
         let stored = *self.lock().get(&inode_key(metadata))?;
         [true, false]
             .into_iter()
-            .find(|it| fingerprint_check_result(metadata, digest, *it) == stored)
+            .find(|it| hash_check_result_with_metadata(metadata, digest, *it) == stored)
     }
 
     /// The cached result of checking the file against `digest`, or `None` if the file has not been
@@ -57,7 +57,7 @@ impl FileDigestCheckCache {
             let is_intact = found == digest;
             self.lock().insert(
                 inode_key(&metadata),
-                fingerprint_check_result(&metadata, digest, is_intact),
+                hash_check_result_with_metadata(&metadata, digest, is_intact),
             );
             is_intact
         })
@@ -68,8 +68,10 @@ impl FileDigestCheckCache {
     /// entry.
     pub fn mark_intact(&self, path: &Path, digest: &str) {
         if let Ok(metadata) = fs::symlink_metadata(path) {
-            self.lock()
-                .insert(inode_key(&metadata), fingerprint_check_result(&metadata, digest, true));
+            self.lock().insert(
+                inode_key(&metadata),
+                hash_check_result_with_metadata(&metadata, digest, true),
+            );
         }
     }
 

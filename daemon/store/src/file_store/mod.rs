@@ -26,7 +26,7 @@ const INCOMING: &str = "incoming";
 /// This node's content-addressed store of firmware images and bucket files. Every method does
 /// blocking I/O.
 #[derive(Debug)]
-pub struct FileStore {
+pub struct FirmwareAndBucketFileStore {
     folder: PathBuf,
     pub verified: FileDigestCheckCache,
     /// The time since which each directory entry has been unreferenced.
@@ -61,17 +61,17 @@ fn is_older_than(since: SystemTime, age: Duration, now: SystemTime) -> bool {
     now.duration_since(since).is_ok_and(|elapsed| elapsed > age)
 }
 
-impl FileStore {
+impl FirmwareAndBucketFileStore {
     /// Creates the store under a data directory. Its own directory is created with the first file.
-    pub fn new(data: &Path) -> FileStore {
-        FileStore {
+    pub fn new(data: &Path) -> FirmwareAndBucketFileStore {
+        FirmwareAndBucketFileStore {
             folder: data.join(FOLDER),
             verified: FileDigestCheckCache::default(),
             unreferenced_since: Mutex::default(),
         }
     }
 
-    fn lock_unreferenced_since(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
+    fn lock_gc_candidates(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
         self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -120,7 +120,7 @@ impl FileStore {
     /// that commit, or if its grace period has been restarted since, because another job may need
     /// it.
     pub fn undo_commit(&self, receipt: &FileStoreCommitReceipt) -> io::Result<()> {
-        let unreferenced = self.lock_unreferenced_since();
+        let unreferenced = self.lock_gc_candidates();
         match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {
             true => fs::remove_file(self.file_path(&receipt.digest)?),
             false => Ok(()),
@@ -129,7 +129,7 @@ impl FileStore {
 
     fn rename_into_store(&self, from: &Path, digest: String) -> io::Result<FileStoreCommitReceipt> {
         let to = self.file_path(&digest)?;
-        let mut unreferenced = self.lock_unreferenced_since();
+        let mut unreferenced = self.lock_gc_candidates();
         let receipt =
             FileStoreCommitReceipt { digest, is_new: !to.exists(), time: SystemTime::now() };
         unreferenced.insert(receipt.digest.clone(), receipt.time);
@@ -149,7 +149,7 @@ impl FileStore {
     /// Restarts the grace period after which an unreferenced file is deleted. Call this if a job is
     /// about to reference the file.
     pub fn postpone_garbage_collection(&self, digest: &str) {
-        self.lock_unreferenced_since().remove(digest);
+        self.lock_gc_candidates().remove(digest);
     }
 
     pub fn file_size(&self, digest: &str) -> Option<u64> {
@@ -161,16 +161,16 @@ impl FileStore {
         self.file_path(digest).is_ok_and(|path| self.verified.is_intact(&path, digest))
     }
 
-    fn cached_digest_match(&self, digest: &str) -> Option<bool> {
+    fn cached_digest_check_result(&self, digest: &str) -> Option<bool> {
         self.verified.cached_result(&self.file_path(digest).ok()?, digest)
     }
 
     pub fn needs_hashing(&self, digest: &str) -> bool {
-        self.file_size(digest).is_some() && self.cached_digest_match(digest).is_none()
+        self.file_size(digest).is_some() && self.cached_digest_check_result(digest).is_none()
     }
 
     pub fn is_known_to_be_damaged(&self, digest: &str) -> bool {
-        self.cached_digest_match(digest) == Some(false)
+        self.cached_digest_check_result(digest) == Some(false)
     }
 
     /// The absolute path of a file, if the file exists on this node and matches its digest.
@@ -209,7 +209,7 @@ impl FileStore {
         let names = read_dir_ignoring_errors(&self.folder)
             .filter_map(|entry| entry.file_name().into_string().ok());
         let names = Vec::from_iter(names.filter(|name| !is_kept(name)));
-        let mut unreferenced = self.lock_unreferenced_since();
+        let mut unreferenced = self.lock_gc_candidates();
         let before = std::mem::take(&mut *unreferenced);
         let since = |name: &String| before.get(name).copied().unwrap_or(now);
         unreferenced.extend(names.iter().map(|name| (name.clone(), since(name))));
@@ -217,7 +217,7 @@ impl FileStore {
         for name in names {
             // Hold the lock until the file is deleted. Otherwise an upload of the same content
             // could find the file and rely on it just before the deletion.
-            let unreferenced = self.lock_unreferenced_since();
+            let unreferenced = self.lock_gc_candidates();
             match unreferenced.get(&name).filter(|since| is_older_than(**since, grace, now)) {
                 None => {}
                 Some(_) if is_digest(&name) => fs::remove_file(self.folder.join(name))?,
@@ -235,8 +235,8 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn store_with_one_file(folder: &ScratchFolder) -> (FileStore, String) {
-        let store = FileStore::new(folder.path());
+    fn store_with_one_file(folder: &ScratchFolder) -> (FirmwareAndBucketFileStore, String) {
+        let store = FirmwareAndBucketFileStore::new(folder.path());
         let digest = digest_of(&b"image"[..]).unwrap();
         let staging = store.create_staging_dir("a").unwrap();
         fs::write(staging.0.join(&digest), "other").unwrap();

@@ -111,7 +111,7 @@ impl HistoryWriterHandle {
     pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut filler = self.lock_backfill();
         let wanted = filler.reconcile_and_find_gap(&self.shared);
-        self.shared.metrics.collected.store(filler.fetched_records(), Relaxed);
+        self.shared.metrics.collected.store(filler.fetched_record_count(), Relaxed);
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
 
@@ -125,7 +125,7 @@ impl HistoryWriterHandle {
         let metrics = &self.shared.metrics;
         let mut filler = self.lock_backfill();
         let filled = filler.add_batch(&self.shared, batch);
-        metrics.collected.store(filler.fetched_records(), Relaxed);
+        metrics.collected.store(filler.fetched_record_count(), Relaxed);
         drop(filler);
         match &filled {
             Ok(BackfillOutcome::Stored { records }) => {
@@ -233,7 +233,7 @@ impl FetchedBackfillBatches {
     }
 
     /// The number of records in fetched batches.
-    pub(super) fn fetched_records(&self) -> u64 {
+    pub(super) fn fetched_record_count(&self) -> u64 {
         self.batches.iter().map(|part| part.last + 1 - part.first).sum()
     }
 
@@ -252,7 +252,9 @@ impl FetchedBackfillBatches {
             let gaps = shared.gaps(shared.floor().max(1));
             if let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) {
                 let own = gaps.iter().find(|(_, to)| *to == newest.last);
-                match own.filter(|_| shared.gap_end_hash(newest.last) == Some(newest.head)) {
+                match own
+                    .filter(|_| shared.expected_hash_at_gap_end(newest.last) == Some(newest.head))
+                {
                     None => self.discard_batches()?,
                     Some(gap) if oldest.first > gap.0 && gaps.last() == Some(gap) => {
                         let to = oldest.first - 1;
@@ -266,7 +268,7 @@ impl FetchedBackfillBatches {
                 continue;
             }
             let newest = gaps.last().and_then(|(from, to)| {
-                shared.gap_end_hash(*to).map(|anchor| MissingHistoryRange {
+                shared.expected_hash_at_gap_end(*to).map(|anchor| MissingHistoryRange {
                     from: *from,
                     to: *to,
                     anchor,
@@ -375,7 +377,7 @@ impl FetchedBackfillBatches {
             let mut rest = bytes.as_slice();
             while let Some((header, stored)) = split_first_block(&mut rest) {
                 places.push(HistoryBlockLocation { first: header.first, offset });
-                out.write_all(&header.encode_for_copy(offset, stored))
+                out.write_all(&header.encode_for_relocated_block(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
                 offset += header.size_on_disk();

@@ -113,7 +113,11 @@ impl HistoryBlockHeader {
 
     /// Encodes this header for a copy of the block at `offset` in another file. The new header
     /// declares that all bytes before `offset` are durable.
-    pub(super) fn encode_for_copy(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
+    pub(super) fn encode_for_relocated_block(
+        &self,
+        offset: u64,
+        stored: &[u8],
+    ) -> [u8; HEADER_BYTES] {
         let mut header = HistoryBlockHeader { durable_to: offset, ..self.clone() };
         header.crc = header.checksum(stored);
         header.to_bytes()

@@ -112,7 +112,7 @@ pub(super) fn encode_summary<'a>(
     let mut before = 0i64;
     let mut sequence = 0i64;
     for fact in facts {
-        let ended = fact.end_by_master_clock();
+        let ended = fact.end_time_by_master_clock();
         times = (times.0.min(ended), times.1.max(ended));
         rows.push(encode_flags(fact));
         if let HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) =

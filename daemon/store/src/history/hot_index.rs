@@ -246,7 +246,7 @@ fn slot_in_row(number: u64) -> u8 {
 
 /// Decodes an index row that holds several consecutive jobs or revisions. Returns a map from the
 /// low bits of each job sequence number or revision to its record index.
-pub(super) fn decode_shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
+pub(super) fn decode_slot_row(row: &[u8]) -> BTreeMap<u8, u64> {
     let decode_entry =
         |decode_entry: &[u8]| Some((*decode_entry.first()?, trailing_u64(decode_entry).ok()?));
     row.chunks_exact(9).filter_map(decode_entry).collect()
@@ -254,7 +254,7 @@ pub(super) fn decode_shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
 
 /// Encodes a hot index row that several jobs or revisions share. Each entry is the low bits of the
 /// job sequence or revision, followed by the record index.
-pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
+pub(super) fn encode_slot_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
     let mut row = Vec::with_capacity(entries.len() * 9);
     for (low, index) in entries {
         row.push(*low);

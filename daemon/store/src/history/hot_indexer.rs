@@ -11,8 +11,7 @@ use super::block_format::HistoryRecordBlock;
 use super::block_summary::{self, HistoryBlockSummary};
 use super::hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, HotIndexWriteBatch, SledHotIndex,
-    addendum_key, block_summary_key, decode_shared_row, encode_shared_row, trailing_u64,
-    watermark_key,
+    addendum_key, block_summary_key, decode_slot_row, encode_slot_row, trailing_u64, watermark_key,
 };
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index_writer;
@@ -174,9 +173,9 @@ impl OpenedHotIndex {
         }
         for (key, new) in shared_rows {
             let mut row =
-                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_shared_row(&row));
+                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_slot_row(&row));
             row.extend(new);
-            batch.puts.push((key, encode_shared_row(&row)));
+            batch.puts.push((key, encode_slot_row(&row)));
         }
         let summary = block_summary::encode_summary(block.first, fields.iter().map(Borrow::borrow));
         batch.puts.push((block_summary_key(block.first), summary));
@@ -194,7 +193,7 @@ impl OpenedHotIndex {
     /// Removes the hot index rows of up to `blocks` blocks that start before record `boundary`. The
     /// index files of sealed segments cover those blocks. Returns whether more such rows may
     /// remain.
-    pub(super) fn remove_sealed_rows(
+    pub(super) fn remove_rows_of_sealed_segments(
         &mut self,
         boundary: u64,
         blocks: usize,
@@ -223,12 +222,12 @@ impl OpenedHotIndex {
         }
         for key in shared {
             let mut row =
-                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_shared_row(&row));
+                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_slot_row(&row));
             row.retain(|_, index| *index >= from);
             if row.is_empty() {
                 batch.removes.push(key);
             } else {
-                batch.puts.push((key, encode_shared_row(&row)));
+                batch.puts.push((key, encode_slot_row(&row)));
             }
         }
         let more = rows.len() == blocks;

@@ -223,7 +223,7 @@ impl HistoryRecordIndexFields {
     }
 
     /// The time at which the job ended, by the master's clock.
-    pub fn end_by_master_clock(&self) -> i64 {
+    pub fn end_time_by_master_clock(&self) -> i64 {
         self.ended.saturating_sub(self.clock_offset_us)
     }
 

@@ -10,12 +10,12 @@ use super::HistoryError;
 use super::backfill::FetchedBackfillBatches;
 use super::hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key,
-    decode_shared_row, revision_from_row_slot, trailing_u64, watermark_key,
+    decode_slot_row, revision_from_row_slot, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
 use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::read_job_pruning::ReadJobPruneBounds;
-use super::segment_index::SegmentIndexSection;
+use super::segment_index::SegmentIndexSectionKind;
 use super::segment_reader::HistorySegment;
 use super::segment_set::HistorySegmentSet;
 use super::verify::{
@@ -161,9 +161,7 @@ impl History {
     fn job_record_index(&self, id: JobId) -> Result<Option<u64>, HistoryError> {
         let slot = SharedRow::for_job(id);
         let hot_result = self.with_hot_index(|index| {
-            Ok(index
-                .get(&slot.key)?
-                .and_then(|row| decode_shared_row(&row).get(&slot.low).copied()))
+            Ok(index.get(&slot.key)?.and_then(|row| decode_slot_row(&row).get(&slot.low).copied()))
         });
         if let Ok(Some(index)) = hot_result {
             return Ok(Some(index));
@@ -171,7 +169,8 @@ impl History {
         let _reading = self.shared.segment_set.lock_files_shared();
         for segment in self.shared.segments_above_floor().iter().rev() {
             if let Some(sealed) = segment.verify_or_rebuild_index()?
-                && let Some(index) = sealed.job_record_indexes(SegmentIndexSection::Jobs, id)?.pop()
+                && let Some(index) =
+                    sealed.job_record_indexes(SegmentIndexSectionKind::Jobs, id)?.pop()
             {
                 return Ok(Some(index));
             }
@@ -213,7 +212,7 @@ impl History {
         let mut found = Vec::new();
         for segment in self.shared.segments_above_floor() {
             if let Some(sealed) = segment.verify_or_rebuild_index()? {
-                found.extend(sealed.job_record_indexes(SegmentIndexSection::Addenda, id)?);
+                found.extend(sealed.job_record_indexes(SegmentIndexSectionKind::Addenda, id)?);
             }
         }
         Ok(found)
@@ -241,7 +240,7 @@ impl History {
         let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
         for (key, row) in &rows {
             let top = if *key == slot.key { slot.low } else { u8::MAX };
-            if let Some((low, index)) = decode_shared_row(row).range(..=top).next_back() {
+            if let Some((low, index)) = decode_slot_row(row).range(..=top).next_back() {
                 let found = revision_from_row_slot(key, *low).map_err(HistoryError::Index)?;
                 best = best.max(Some((found, *index)));
             }
@@ -292,7 +291,8 @@ impl History {
                 let is_recent = since.is_none_or(|since| {
                     HistoryRecordIndexFields::from_json(&record.canonical).ended >= since.0
                 });
-                if is_recent && path.is_none_or(|path| record_changes_path(&record.canonical, path))
+                if is_recent
+                    && path.is_none_or(|path| record_touches_config_path(&record.canonical, path))
                 {
                     page.records.push((revision, record));
                 }
@@ -473,7 +473,7 @@ impl History {
 }
 
 /// Whether the record's config change touches `path`, an ancestor of it or a descendant of it.
-pub fn record_changes_path(canonical: &[u8], path: &str) -> bool {
+pub fn record_touches_config_path(canonical: &[u8], path: &str) -> bool {
     let inside = |inner: &str, outer: &str| {
         inner
             .strip_prefix(outer)

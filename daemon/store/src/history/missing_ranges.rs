@@ -15,7 +15,7 @@ use tiebeam_proto::chain::{Hash, Head};
 impl HistorySharedState {
     /// The hash chain head to which the history last jumped, leaving a gap. Installing a snapshot
     /// causes such a jump.
-    fn installed_snapshot_head(&self) -> Option<Head> {
+    fn last_skip_target_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -24,7 +24,7 @@ impl HistorySharedState {
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Read the installed snapshot's chain head before the segment list. With the opposite
         // order, a segment that is added between the two reads would look like a gap.
-        let end = self.installed_snapshot_head().map_or(0, |head| head.index);
+        let end = self.last_skip_target_head().map_or(0, |head| head.index);
         let mut gaps = Vec::new();
         let mut next = floor;
         for segment in self.segments_above_floor() {
@@ -40,8 +40,8 @@ impl HistorySharedState {
     }
 
     /// The hash that the record at the end of a gap must have.
-    pub(super) fn gap_end_hash(&self, to: u64) -> Option<Hash> {
-        if let Some(head) = self.installed_snapshot_head().filter(|head| head.index == to) {
+    pub(super) fn expected_hash_at_gap_end(&self, to: u64) -> Option<Hash> {
+        if let Some(head) = self.last_skip_target_head().filter(|head| head.index == to) {
             return Some(head.hash);
         }
         let next = self
@@ -77,7 +77,7 @@ impl History {
     /// The lowest index, not below the retention floor, from which the history is contiguous up to
     /// the newest record. Returns the newest index plus one if no such record is stored. Backfilled
     /// records count only once they form a segment.
-    pub fn first_contiguous_index(&self) -> u64 {
+    pub fn contiguous_tail_start_index(&self) -> u64 {
         match self.shared.gaps(self.retention_floor()).last() {
             Some((_, to)) => to + 1,
             None => self.oldest_index().unwrap_or(self.newest_index() + 1),

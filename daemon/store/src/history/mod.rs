@@ -72,7 +72,7 @@ pub use hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexWriteBatch, IndexRow, SledHotIndex,
 };
 pub use index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
-pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_changes_path};
+pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_touches_config_path};
 pub use options::HistoryOptions;
 pub use record_transfer_format::{BATCH_BYTES, BackfillBatchDecodeError, HistoryBackfillBatch};
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};

@@ -110,7 +110,7 @@ impl HistoryWriterHandle {
     /// Allows the records of read jobs to be pruned up to record `index`. The caller must have
     /// durably stored the hash chain lines of those records outside the history. Nothing is pruned
     /// without this call.
-    pub fn allow_pruning_to(&self, index: u64) {
+    pub fn allow_read_job_pruning_up_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
             wake_writer(&self.shared);
         }

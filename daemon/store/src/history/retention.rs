@@ -105,7 +105,7 @@ impl History {
     /// The retention floor that would shrink the history to `bytes_max` by dropping entire
     /// segments, and the chain hash that precedes the record at that floor. Returns `None` if the
     /// history is within the limit.
-    pub fn floor_for_size_limit(&self, bytes_max: u64) -> Option<(u64, Hash)> {
+    pub fn retention_floor_for_size_limit(&self, bytes_max: u64) -> Option<(u64, Hash)> {
         let segments = self.shared.segment_set.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.total_bytes()).sum();
         let mut floor = None;

@@ -13,7 +13,7 @@ use super::hot_index::{HotIndexError, block_summary_key};
 use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::lookup::History;
 use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
-use super::segment_index::{SegmentIndex, record_runs_with_term};
+use super::segment_index::{SegmentIndex, lookup_posting_list};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
 use super::segment_reader::HistorySegment;
 use serde_json::Value;
@@ -85,7 +85,7 @@ impl History {
         if filter.text.is_some() {
             return Err(HistoryError::NotInThisVersion("text"));
         }
-        let found = self.search_index_fields(
+        let found = self.search_returning_index_fields(
             filter,
             visible_to,
             cursor.map_or(Ok(u64::MAX), parse_cursor)?,
@@ -100,7 +100,7 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.
-    pub fn search_index_fields(
+    pub fn search_returning_index_fields(
         &self,
         filter: &HistoryFilter,
         visible_to: Option<&str>,
@@ -219,7 +219,7 @@ fn search_sealed_segment(
 ) -> Result<SearchControlFlow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {
-        return Ok(walk.check_budget());
+        return Ok(walk.break_if_budget_exhausted());
     }
     let runs = sealed.read_summary_locations()?;
     let mut wanted: Option<Vec<usize>> = None;
@@ -233,14 +233,14 @@ fn search_sealed_segment(
     } else {
         sealed.read_search_terms_section()?
     };
-    if !event_names.is_empty() && !record_runs_with_term(&terms, HAS_EVENT_TERMS).is_empty() {
+    if !event_names.is_empty() && !lookup_posting_list(&terms, HAS_EVENT_TERMS).is_empty() {
         let matching = event_names
             .iter()
-            .flat_map(|word| record_runs_with_term(&terms, &encode_term(b'e', word.as_bytes())));
+            .flat_map(|word| lookup_posting_list(&terms, &encode_term(b'e', word.as_bytes())));
         wanted = Some(BTreeSet::from_iter(matching).into_iter().collect());
     }
     for term in &filter_terms {
-        let matching = record_runs_with_term(&terms, term);
+        let matching = lookup_posting_list(&terms, term);
         wanted = Some(match wanted {
             None => matching,
             Some(before) => {
@@ -262,7 +262,7 @@ fn search_sealed_segment(
 }
 
 impl HistorySearchState<'_> {
-    fn check_budget(&self) -> SearchControlFlow {
+    fn break_if_budget_exhausted(&self) -> SearchControlFlow {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
@@ -276,7 +276,7 @@ impl HistorySearchState<'_> {
         let summary = HistoryBlockSummary::parse_header(bytes).ok_or_else(corrupt)?;
         self.budget = self.budget.saturating_sub(4);
         if summary.first > self.next {
-            return Ok(self.check_budget());
+            return Ok(self.break_if_budget_exhausted());
         }
         if self.filter.may_match_block(&summary, self.visible_to) {
             let fields = summary.decode_rows().ok_or_else(corrupt)?;
@@ -292,7 +292,7 @@ impl HistorySearchState<'_> {
             self.next = 0;
             return Ok(ControlFlow::Break(()));
         }
-        Ok(self.check_budget())
+        Ok(self.break_if_budget_exhausted())
     }
 
     /// Adds the record to the page if it matches, and advances to the preceding record.
@@ -318,7 +318,7 @@ impl HistorySearchState<'_> {
         }
         self.next = index.saturating_sub(1);
         self.budget = self.budget.saturating_sub(1);
-        self.check_budget()
+        self.break_if_budget_exhausted()
     }
 }
 

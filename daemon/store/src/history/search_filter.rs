@@ -232,8 +232,8 @@ impl HistoryFilter {
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
             && self.stage.is_none_or(|stage| facts.job_stage() == Some(stage))
-            && self.since.is_none_or(|since| facts.end_by_master_clock() >= since.0)
-            && self.until.is_none_or(|until| facts.end_by_master_clock() <= until.0)
+            && self.since.is_none_or(|since| facts.end_time_by_master_clock() >= since.0)
+            && self.until.is_none_or(|until| facts.end_time_by_master_clock() <= until.0)
             && self.revision.is_none_or(|revision| facts.revision == Some(revision))
     }
 

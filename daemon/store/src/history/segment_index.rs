@@ -32,7 +32,7 @@ pub(super) const SECTIONS: usize = 7;
 
 /// The sections of an index file, in file order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SegmentIndexSection {
+pub(super) enum SegmentIndexSectionKind {
     /// The block summaries, one after the other.
     Summaries,
     /// One row per block summary: its first record, offset, length and record count.
@@ -51,14 +51,14 @@ pub(super) enum SegmentIndexSection {
     Revisions,
 }
 
-impl SegmentIndexSection {
+impl SegmentIndexSectionKind {
     /// The size of a row, or 1 for a section without fixed-size rows.
     pub(super) const fn row_bytes(self) -> usize {
         match self {
-            SegmentIndexSection::Summaries | SegmentIndexSection::Terms => 1,
-            SegmentIndexSection::Runs => 24,
-            SegmentIndexSection::Locations | SegmentIndexSection::Revisions => 16,
-            SegmentIndexSection::Jobs | SegmentIndexSection::Addenda => 20,
+            SegmentIndexSectionKind::Summaries | SegmentIndexSectionKind::Terms => 1,
+            SegmentIndexSectionKind::Runs => 24,
+            SegmentIndexSectionKind::Locations | SegmentIndexSectionKind::Revisions => 16,
+            SegmentIndexSectionKind::Jobs | SegmentIndexSectionKind::Addenda => 20,
         }
     }
 }
@@ -226,18 +226,18 @@ impl SegmentIndex {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn section_span(&self, section: SegmentIndexSection) -> HistoryIndexSectionSpan {
+    fn section_span(&self, section: SegmentIndexSectionKind) -> HistoryIndexSectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
-    fn row_count(&self, section: SegmentIndexSection) -> u64 {
+    fn row_count(&self, section: SegmentIndexSectionKind) -> u64 {
         self.section_span(section).bytes / section.row_bytes() as u64
     }
 
     fn read_row<const N: usize>(
         &self,
         file: &File,
-        section: SegmentIndexSection,
+        section: SegmentIndexSectionKind,
         nth: u64,
     ) -> Result<[u8; N], HistoryError> {
         let mut row = [0; N];
@@ -250,7 +250,7 @@ impl SegmentIndex {
     fn count_rows_up_to_key<const N: usize>(
         &self,
         file: &File,
-        section: SegmentIndexSection,
+        section: SegmentIndexSectionKind,
         key: &[u8],
     ) -> Result<u64, HistoryError> {
         let mut low = 0;
@@ -266,7 +266,7 @@ impl SegmentIndex {
         Ok(low)
     }
 
-    fn read_section(&self, section: SegmentIndexSection) -> Result<Vec<u8>, HistoryError> {
+    fn read_section(&self, section: SegmentIndexSectionKind) -> Result<Vec<u8>, HistoryError> {
         let span = self.section_span(section);
         let mut bytes = vec![0; span.bytes as usize];
         self.open_file()?
@@ -283,12 +283,12 @@ impl SegmentIndex {
         let file = self.open_file()?;
         let after = self.count_rows_up_to_key::<16>(
             &file,
-            SegmentIndexSection::Locations,
+            SegmentIndexSectionKind::Locations,
             &index.to_be_bytes(),
         )?;
         let row = after
             .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, SegmentIndexSection::Locations, nth));
+            .map(|nth| self.read_row::<16>(&file, SegmentIndexSectionKind::Locations, nth));
         Ok(row
             .transpose()?
             .map(|row| HistoryBlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
@@ -296,7 +296,7 @@ impl SegmentIndex {
 
     /// The locations of all blocks, oldest first.
     pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
-        let bytes = self.read_section(SegmentIndexSection::Locations)?;
+        let bytes = self.read_section(SegmentIndexSectionKind::Locations)?;
         let place =
             |row: &[u8]| HistoryBlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
         Ok(bytes.chunks_exact(16).map(place).collect())
@@ -305,7 +305,7 @@ impl SegmentIndex {
     /// The record indexes for job `id` in the jobs section or the addenda section, oldest first.
     pub(super) fn job_record_indexes(
         &self,
-        section: SegmentIndexSection,
+        section: SegmentIndexSectionKind,
         id: JobId,
     ) -> Result<Vec<u64>, HistoryError> {
         let (low, high) = self.footer.sequences;
@@ -340,18 +340,18 @@ impl SegmentIndex {
         let file = self.open_file()?;
         let after = self.count_rows_up_to_key::<16>(
             &file,
-            SegmentIndexSection::Revisions,
+            SegmentIndexSectionKind::Revisions,
             &revision.to_be_bytes(),
         )?;
         let row = after
             .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, SegmentIndexSection::Revisions, nth));
+            .map(|nth| self.read_row::<16>(&file, SegmentIndexSectionKind::Revisions, nth));
         Ok(row.transpose()?.map(|row| (u64_at(&row, 0), u64_at(&row, 8))))
     }
 
     /// Reads the terms section, so that the caller can look up several terms in it.
     pub(super) fn read_search_terms_section(&self) -> Result<Vec<u8>, HistoryError> {
-        self.read_section(SegmentIndexSection::Terms)
+        self.read_section(SegmentIndexSectionKind::Terms)
     }
 
     /// Reads the locations of the index file's summaries, oldest first. Each summary covers one
@@ -359,7 +359,7 @@ impl SegmentIndex {
     pub(super) fn read_summary_locations(
         &self,
     ) -> Result<Vec<HistoryBlockSummaryLocation>, HistoryError> {
-        let bytes = self.read_section(SegmentIndexSection::Runs)?;
+        let bytes = self.read_section(SegmentIndexSectionKind::Runs)?;
         let run = |row: &[u8]| HistoryBlockSummaryLocation {
             first: u64_at(row, 0),
             offset: u64_at(row, 8),
@@ -377,7 +377,7 @@ impl SegmentIndex {
         let mut bytes = vec![0; run.bytes as usize];
         file.read_exact_at(
             &mut bytes,
-            self.section_span(SegmentIndexSection::Summaries).offset + run.offset,
+            self.section_span(SegmentIndexSectionKind::Summaries).offset + run.offset,
         )
         .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
@@ -397,7 +397,7 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
 
 /// Looks up a search term, and returns the numbers of the runs (groups of consecutive records) that
 /// contain it, oldest first.
-pub(super) fn record_runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
+pub(super) fn lookup_posting_list(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
     while let (Some(key), Some(packed)) =
         (reader.read_length_prefixed(), reader.read_length_prefixed())

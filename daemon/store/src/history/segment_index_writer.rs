@@ -8,7 +8,7 @@ use super::HistoryError;
 use super::block_summary;
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index::{
-    HistoryIndexSectionSpan, SECTIONS, SegmentIndex, SegmentIndexFooter, SegmentIndexSection,
+    HistoryIndexSectionSpan, SECTIONS, SegmentIndex, SegmentIndexFooter, SegmentIndexSectionKind,
 };
 use super::segment_reader::{HistoryBlockLocation, HistorySegment, index_path};
 use crate::durable_file;
@@ -91,7 +91,7 @@ fn write_sections(
         out.put(bytes).map_err(HistoryError::io("write", draft))
     };
     let mut spans = [HistoryIndexSectionSpan::default(); SECTIONS];
-    spans[SegmentIndexSection::Summaries as usize] = out.end_section();
+    spans[SegmentIndexSectionKind::Summaries as usize] = out.end_section();
     for (section, bytes) in tables.encode_sections(locations) {
         put(&mut out, &bytes)?;
         spans[section as usize] = out.end_section();
@@ -162,7 +162,7 @@ fn write_block_summaries(
         let block = segment.read_block(&file, *location)?;
         run.extend(block.records().map(|stored| tables.extract_fields(stored.canonical)));
         if run.len() >= RUN_RECORDS || at + 1 == locations.len() {
-            let summary = tables.index_record_run(first, &run);
+            let summary = tables.index_consecutive_records(first, &run);
             put(&summary).map_err(HistoryError::io("write", &segment.path))?;
             first += run.len() as u64;
             run.clear();
@@ -187,7 +187,11 @@ impl HistorySegmentIndexBuilder {
     }
 
     /// Indexes a run of consecutive records and returns the run's encoded summary.
-    fn index_record_run(&mut self, first: u64, run: &[HistoryRecordIndexFields]) -> Vec<u8> {
+    fn index_consecutive_records(
+        &mut self,
+        first: u64,
+        run: &[HistoryRecordIndexFields],
+    ) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
                 HistoryRecordKindAndJob::Job(id) => self.jobs.push((id.node, id.sequence, index)),
@@ -199,7 +203,7 @@ impl HistorySegmentIndexBuilder {
                 | HistoryRecordKindAndJob::Other => {}
             }
             self.revisions.extend(fields.revision.map(|revision| (revision, index)));
-            let ended = fields.end_by_master_clock();
+            let ended = fields.end_time_by_master_clock();
             let (low, high) = self.times.unwrap_or((ended, ended));
             self.times = Some((low.min(ended), high.max(ended)));
             for term in search_terms(fields) {
@@ -228,7 +232,7 @@ impl HistorySegmentIndexBuilder {
     fn encode_sections(
         &mut self,
         locations: &[HistoryBlockLocation],
-    ) -> [(SegmentIndexSection, Vec<u8>); SECTIONS - 1] {
+    ) -> [(SegmentIndexSectionKind, Vec<u8>); SECTIONS - 1] {
         let place = |place: &HistoryBlockLocation| {
             [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
         };
@@ -240,12 +244,12 @@ impl HistorySegmentIndexBuilder {
         self.revisions.sort_unstable();
         let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
         [
-            (SegmentIndexSection::Runs, std::mem::take(&mut self.runs)),
-            (SegmentIndexSection::Locations, locations.iter().flat_map(place).collect()),
-            (SegmentIndexSection::Terms, terms),
-            (SegmentIndexSection::Jobs, encode_job_rows(&mut self.jobs)),
-            (SegmentIndexSection::Addenda, encode_job_rows(&mut self.addenda)),
-            (SegmentIndexSection::Revisions, self.revisions.iter().flat_map(pair).collect()),
+            (SegmentIndexSectionKind::Runs, std::mem::take(&mut self.runs)),
+            (SegmentIndexSectionKind::Locations, locations.iter().flat_map(place).collect()),
+            (SegmentIndexSectionKind::Terms, terms),
+            (SegmentIndexSectionKind::Jobs, encode_job_rows(&mut self.jobs)),
+            (SegmentIndexSectionKind::Addenda, encode_job_rows(&mut self.addenda)),
+            (SegmentIndexSectionKind::Revisions, self.revisions.iter().flat_map(pair).collect()),
         ]
     }
 
@@ -275,7 +279,7 @@ impl HistorySegmentIndexBuilder {
 
 fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
     jobs.sort_unstable();
-    let mut rows = Vec::with_capacity(jobs.len() * SegmentIndexSection::Jobs.row_bytes());
+    let mut rows = Vec::with_capacity(jobs.len() * SegmentIndexSectionKind::Jobs.row_bytes());
     for (node, sequence, index) in jobs.iter() {
         rows.extend_from_slice(&node.to_be_bytes());
         rows.extend_from_slice(&sequence.to_be_bytes());

@@ -144,7 +144,8 @@ fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
     std::fs::remove_dir(&index_path).unwrap();
     // The unsealed segment is dropped with the other records below the floor. It must not keep
     // later segments from being dropped.
-    let (floor, _) = thread.history.floor_for_size_limit(thread.history.disk_bytes() / 2).unwrap();
+    let (floor, _) =
+        thread.history.retention_floor_for_size_limit(thread.history.disk_bytes() / 2).unwrap();
     thread.handle.drop_segments_below(floor);
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
     assert_all_found(&thread.history, &records[floor as usize - 1..]);

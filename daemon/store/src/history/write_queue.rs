@@ -136,7 +136,7 @@ impl HistoryWriteQueue {
             inner.idle = false;
         }
         let until = Instant::now() + LINGER;
-        while !urgent && inner.should_linger() {
+        while !urgent && inner.should_wait_for_more_records() {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -277,7 +277,7 @@ impl HistoryWriteQueueState {
         self.untaken_bytes > 0 || !self.commands.is_empty() || self.stopping
     }
 
-    fn should_linger(&self) -> bool {
+    fn should_wait_for_more_records(&self) -> bool {
         let small = self.untaken_bytes > 0 && self.untaken_bytes < super::BLOCK_RAW_BYTES;
         small && self.commands.is_empty() && !self.stopping
     }

@@ -348,8 +348,8 @@ impl HistoryWriter {
             if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_waiter_needing_sync() {
                 self.sync()?;
             }
-            self.poll_seal_prune_task();
-            self.drop_segments()?;
+            self.poll_segment_background_task();
+            self.drop_segments_if_requested()?;
             more = self.maintain_hot_index()?;
             if ended {
                 return self.final_sync();
@@ -532,8 +532,9 @@ impl HistoryWriter {
         let should_rebuild =
             self.index_failed_at.is_some_and(|at| at.elapsed() >= INDEX_RETRY_DELAY);
         let more = (due || should_rebuild)
-            && self
-                .with_hot_index_or_rebuild(|hot| hot.remove_sealed_rows(boundary, RETIRE_BLOCKS))?;
+            && self.with_hot_index_or_rebuild(|hot| {
+                hot.remove_rows_of_sealed_segments(boundary, RETIRE_BLOCKS)
+            })?;
         if self.index_synced_at.elapsed() >= INDEX_SYNC_EVERY && self.index_dirty {
             self.index_synced_at = Instant::now();
             self.with_hot_index_or_rebuild(|hot| hot.index.sync())?;

@@ -3,8 +3,8 @@
 //!
 //! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
 //! crash in between leaves an extra line, which is truncated at the next start, but never a missing
-//! one. A power loss may drop lines. `DigestChainFileTail::last_record_if_incomplete` then returns
-//! the record after which both files must be rewritten.
+//! one. A power loss may drop lines. `DigestChainFileTail::last_written_index_if_behind` then
+//! returns the record after which both files must be rewritten.
 
 use super::hash_chain_file::{LINE_BYTES_MAX, truncate_lines_after_record, truncate_torn_line};
 use crate::history::RecordWithChainLink;
@@ -45,7 +45,7 @@ impl DigestChainFileTail {
     /// Returns the index of the record up to which `proof.jsonl` is complete, or `None` if that
     /// file lacks no line. The file needs a line for each record from `first`, the start of the
     /// second hash chain, to `upto`, the end of `chain.jsonl`.
-    pub(super) fn last_record_if_incomplete(&self, upto: u64, first: u64) -> Option<u64> {
+    pub(super) fn last_written_index_if_behind(&self, upto: u64, first: u64) -> Option<u64> {
         let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
         (first > 0 && complete_to < upto).then_some(complete_to)
     }

@@ -71,8 +71,8 @@ impl HashChainFileWriter {
     /// Truncates `chain.jsonl` at the first record whose line is missing from `proof.jsonl`, so
     /// that the lines of both files are written again from there. `first` is the first record that
     /// `proof.jsonl` covers.
-    pub(super) fn truncate_to_digest_chain(&mut self, first: u64) -> io::Result<()> {
-        let Some(complete_to) = self.proofs.last_record_if_incomplete(self.upto, first) else {
+    pub(super) fn truncate_to_match_digest_chain(&mut self, first: u64) -> io::Result<()> {
+        let Some(complete_to) = self.proofs.last_written_index_if_behind(self.upto, first) else {
             return Ok(());
         };
         let days = list_day_directories(&self.folder)?;

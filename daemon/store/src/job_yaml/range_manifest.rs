@@ -40,7 +40,7 @@ impl JobFileRangeManifest {
 
     /// Raises the lower bound above the record indexes of these job files, so that verification
     /// accepts their absence. Call this before deleting the files.
-    pub(super) fn exclude_files_from_range(&mut self, files: &[PathBuf]) -> io::Result<()> {
+    pub(super) fn raise_lower_bound_past_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
         let index_of = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).ok()?;
             text.rsplit_once("\nchain: {index: ")?.1.split(',').next()?.parse().ok()

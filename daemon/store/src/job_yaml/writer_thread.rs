@@ -303,7 +303,7 @@ impl<'a> JobFileWorker<'a> {
         lines.upto = lines.upto.max(before);
         let reads_removed_to = reads_mark.unwrap_or(before).max(before);
         if lines_mark.is_some() {
-            options.handle.allow_pruning_to(lines.upto.min(reads_removed_to));
+            options.handle.allow_read_job_pruning_up_to(lines.upto.min(reads_removed_to));
         }
         Ok(JobFileWorker {
             bounds: JobFileRangeManifest::open(&options.folder, known),
@@ -356,7 +356,7 @@ impl<'a> JobFileWorker<'a> {
         }
         let idle = self.backlog.ranges.is_empty()
             && self.lines.upto >= newest
-            && self.reads_removed_to >= self.read_job_prune_target();
+            && self.reads_removed_to >= self.prune_target_for_read_jobs();
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
@@ -409,7 +409,7 @@ impl<'a> JobFileWorker<'a> {
             // Record in `bounds.json` that this day's job files may be missing, before they are
             // deleted. A job's file is under the day of its submission, so the file of a job that
             // ended later may belong to a record above `cut`.
-            self.bounds.exclude_files_from_range(&list_job_files(day)?)?;
+            self.bounds.raise_lower_bound_past_files(&list_job_files(day)?)?;
             remove_day_directory(day)?;
         }
         if !gone.is_empty() {
@@ -448,7 +448,7 @@ impl<'a> JobFileWorker<'a> {
         let proof = self.options.history.digest_chain_start();
         if !self.is_proof_checked && proof.0 > 0 {
             self.is_proof_checked = true;
-            self.lines.truncate_to_digest_chain(proof.0)?;
+            self.lines.truncate_to_match_digest_chain(proof.0)?;
         }
         if self.lines.upto >= newest {
             return Ok(());
@@ -481,13 +481,13 @@ impl<'a> JobFileWorker<'a> {
 
     /// The history record index up to which the job files of read-only jobs must be deleted,
     /// because those jobs' records have expired.
-    fn read_job_prune_target(&self) -> u64 {
+    fn prune_target_for_read_jobs(&self) -> u64 {
         self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
     }
 
     /// Removes the next batch of files of pruned read jobs.
     fn remove_pruned_job_files(&mut self) -> io::Result<()> {
-        let to = self.read_job_prune_target();
+        let to = self.prune_target_for_read_jobs();
         if self.reads_removed_to >= to {
             return Ok(());
         }
@@ -530,8 +530,9 @@ impl<'a> JobFileWorker<'a> {
             written?;
         }
         if self.folder.should_prune() {
-            let removed =
-                self.folder.enforce_limits(|files| self.bounds.exclude_files_from_range(files))?;
+            let removed = self
+                .folder
+                .enforce_limits(|files| self.bounds.raise_lower_bound_past_files(files))?;
             self.metrics.pruned.fetch_add(removed, Relaxed);
         }
         Ok(())
@@ -608,7 +609,9 @@ impl<'a> JobFileWorker<'a> {
         self.options.handle.set_watermark(FILES_MARK, files);
         self.options.handle.set_watermark(LINES_MARK, self.lines.upto);
         self.options.handle.set_watermark(READS_MARK, self.reads_removed_to);
-        self.options.handle.allow_pruning_to(self.lines.upto.min(self.reads_removed_to));
+        self.options
+            .handle
+            .allow_read_job_pruning_up_to(self.lines.upto.min(self.reads_removed_to));
         self.metrics.durable.store(files, Relaxed);
         (self.synced_at, self.dirty) = (Instant::now(), false);
         Ok(())
@@ -860,7 +863,7 @@ mod tests {
         let thread = RunningHistoryStore::spawn(&start).unwrap();
         maker.next_jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.prune_read_jobs_below(301);
-        thread.handle.allow_pruning_to(301);
+        thread.handle.allow_read_job_pruning_up_to(301);
         eventually("a segment is pruned", || thread.handle.metrics().pruned.load(Relaxed) > 0);
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);

@@ -11,7 +11,7 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::fixture::{self, single_node_state};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{
-    Body, CancelJobProposal, JobPlan, JobSubmission, PlannedStateWrite, Proposal,
+    Body, CancelJobProposal, JobReadsWritesAndOutput, JobSubmission, PlannedStateWrite, Proposal,
     RaftProposalHeader, RequiredJobRights, SingleEntryJobProposal,
 };
 use tiebeam_proto::chain::{self, Head};
@@ -32,8 +32,8 @@ fn submission(state: &State, name: &str) -> JobSubmission {
 /// A job that writes `value` to `app/x`, which is no register.
 fn change(state: &State, name: &str, value: u64) -> Body {
     let write = PlannedStateWrite::Set { path: "app/x".into(), value: json!(value) };
-    let ended = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
-    let plan = JobPlan { error: None, writes: vec![write], ..ended };
+    let ended = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
+    let plan = JobReadsWritesAndOutput { error: None, writes: vec![write], ..ended };
     let submission = submission(state, name);
     Body::RunOnce(Box::new(SingleEntryJobProposal { submission, plan, times: Stages::default() }))
 }
@@ -496,7 +496,7 @@ fn invariant_8_detects_an_open_command_on_a_non_member() {
     let mut call = submission(&before, "command_run");
     call.inputs = Some("sealed".into());
     let submitted = step(&before, Body::Submit(Box::new(call))).after;
-    let schedule = tiebeam_core::raft_proposal::ScheduleJobProposal { job: 1, time: Time(1) };
+    let schedule = tiebeam_core::raft_proposal::StartWaitingJobProposal { job: 1, time: Time(1) };
     let running = step(&submitted, Body::Schedule(schedule)).after;
     let intent = tiebeam_core::raft_proposal::CommandRunIntent {
         terms: Default::default(),

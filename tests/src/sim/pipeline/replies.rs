@@ -18,10 +18,10 @@ impl Simulation {
             Some(job) => job.record.clone(),
             None => process.archive.jobs.get(id)?.clone(),
         };
-        let Some(index) = uncommitted_change_index(&process.applied_state, id) else {
+        let Some(index) = change_index_awaiting_members(&process.applied_state, id) else {
             return Some(Reply::Done(record));
         };
-        let wait = WaitForMembersToApply::begin(
+        let wait = MemberApplyWaitTracker::begin(
             &process.applied_state,
             process.leadership(),
             index,

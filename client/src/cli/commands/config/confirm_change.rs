@@ -64,7 +64,7 @@ impl PreviewedConfigChange<'_> {
 
 /// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
 /// asks for confirmation first.
-pub(super) fn confirm_and_run_unversioned(
+pub(super) fn confirm_and_run_without_revision(
     session: &mut CliSession,
     job: &str,
     params: Value,

@@ -1,6 +1,6 @@
 //! `tiebeam config rollback`: restores an old revision as a new one.
 
-use super::confirm_change::confirm_and_run_unversioned;
+use super::confirm_change::confirm_and_run_without_revision;
 use super::params_without_nulls;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -34,7 +34,7 @@ impl ConfigRollbackCommand {
         let params =
             params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
-        confirm_and_run_unversioned(
+        confirm_and_run_without_revision(
             session,
             "config_rollback",
             params,

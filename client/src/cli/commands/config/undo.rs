@@ -1,6 +1,6 @@
 //! `tiebeam config undo`: reverts the change of one revision.
 
-use super::confirm_change::confirm_and_run_unversioned;
+use super::confirm_change::confirm_and_run_without_revision;
 use super::params_without_nulls;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -33,7 +33,13 @@ impl ConfigUndoCommand {
         };
         let question = (!self.yes).then_some("Take it back?");
         let params = params_without_nulls([("revision", json!(revision))]);
-        confirm_and_run_unversioned(session, "config_undo", params, question, &self.options.into())
+        confirm_and_run_without_revision(
+            session,
+            "config_undo",
+            params,
+            question,
+            &self.options.into(),
+        )
     }
 }
 

@@ -8,7 +8,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::plugin::{
-    ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, MANIFEST_FILE, PluginManifest, ProgramFileProperties,
+    ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, MANIFEST_FILE, PluginManifest,
+    PluginProgramFileProperties,
 };
 
 /// Directories of development tools, which are left out of the archive.
@@ -83,7 +84,7 @@ impl PluginFolder {
             let mode = *modes.get(name)?;
             let mut start = Vec::new();
             File::open(root.join(name)).ok()?.take(256).read_to_end(&mut start).ok()?;
-            Some(ProgramFileProperties::new(mode, &start))
+            Some(PluginProgramFileProperties::new(mode, &start))
         };
         let manifest = PluginManifest::parse(&declaration, program)
             .map_err(|error| CliError::usage(format!("{}, {error}", path.display())))?;

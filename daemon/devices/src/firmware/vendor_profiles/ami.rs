@@ -20,7 +20,7 @@ impl VendorProfile for AmiVendorProfile {
         "AMI"
     }
 
-    fn update_service_status(&self, service: &Value) -> Option<BmcTask> {
+    fn parse_update_service_status(&self, service: &Value) -> Option<BmcTask> {
         let status = sanitized_string(
             &service["Oem"]["AMIUpdateService"]["UpdateInformation"]["UpdateStatus"],
         )?;

@@ -63,7 +63,7 @@ impl VendorProfile for IdracVendorProfile {
 
     /// Skips `Previous-` and `Available-` items, which are not running, and `Current-` items that
     /// duplicate an `Installed-` one.
-    fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
+    fn should_fetch_inventory_item(&self, id: &str, all: &[&str]) -> bool {
         match split_inventory_id(id) {
             ("Previous" | "Available", _) => false,
             ("Current", rest) => {
@@ -176,7 +176,7 @@ impl VendorProfile for IdracVendorProfile {
 
     /// Returns `None` for iDRAC 8, whose job queue can be cleared only through WS-Management and
     /// not through Redfish.
-    fn clear_queue_request(
+    fn build_clear_job_queue_request(
         &self,
         resources: VendorDetectionResources<'_>,
         force: bool,

@@ -24,7 +24,7 @@ impl VendorProfile for IloVendorProfile {
 
     /// `InPostDiscoveryComplete` does not count as a POST step, because a machine without HPE's
     /// agent stays in that state while its operating system runs.
-    fn current_post_step(&self, system: &Value) -> Option<String> {
+    fn current_bios_post_step(&self, system: &Value) -> Option<String> {
         sanitized_string(&system["Oem"]["Hpe"]["PostState"])
             .filter(|state| ["Reset", "InPost"].contains(&&**state))
     }
@@ -46,7 +46,7 @@ impl VendorProfile for IloVendorProfile {
         Ok(if transfer.is_upload { json!({"Targets": []}) } else { json!({}) })
     }
 
-    fn update_service_status(&self, service: &Value) -> Option<BmcTask> {
+    fn parse_update_service_status(&self, service: &Value) -> Option<BmcTask> {
         let own = &service["Oem"]["Hpe"];
         let state = sanitized_string(&own["State"])?;
         let word = state.to_lowercase();

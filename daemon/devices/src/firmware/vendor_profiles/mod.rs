@@ -94,12 +94,12 @@ pub trait VendorProfile: Sync {
     }
 
     /// The machine's current POST step, if the vendor reports it in an OEM field.
-    fn current_post_step(&self, _system: &Value) -> Option<String> {
+    fn current_bios_post_step(&self, _system: &Value) -> Option<String> {
         None
     }
 
     /// Whether the inventory item `id` should be fetched, given the ids of all items.
-    fn should_read_item(&self, _id: &str, _all: &[&str]) -> bool {
+    fn should_fetch_inventory_item(&self, _id: &str, _all: &[&str]) -> bool {
         true
     }
 
@@ -147,7 +147,7 @@ pub trait VendorProfile: Sync {
     }
 
     /// The update status that the update service itself reports, as a task.
-    fn update_service_status(&self, _service: &Value) -> Option<BmcTask> {
+    fn parse_update_service_status(&self, _service: &Value) -> Option<BmcTask> {
         None
     }
 
@@ -158,7 +158,7 @@ pub trait VendorProfile: Sync {
     }
 
     /// The path and body of the Redfish action that deletes all jobs in the BMC's queue.
-    fn clear_queue_request(
+    fn build_clear_job_queue_request(
         &self,
         _resources: VendorDetectionResources<'_>,
         _force: bool,
@@ -176,8 +176,8 @@ impl VendorProfile for GenericRedfishProfile {
         "Redfish"
     }
 
-    fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
-        dell::IDRAC_9.should_read_item(id, all)
+    fn should_fetch_inventory_item(&self, id: &str, all: &[&str]) -> bool {
+        dell::IDRAC_9.should_fetch_inventory_item(id, all)
     }
 
     fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareInventoryItem) {

@@ -99,7 +99,7 @@ fn an_unknown_ilo_state_counts_as_failed() {
     ] {
         let all = json!({"service": {"Oem": {"Hpe": {"State": state}}}});
         let task = with_profile(&all, |profile, resources| {
-            profile.update_service_status(resources.service)
+            profile.parse_update_service_status(resources.service)
         });
         assert_eq!(task.map(|task| (task.phase, task.is_unclear)), expected, "{state}");
     }

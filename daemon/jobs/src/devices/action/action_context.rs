@@ -8,12 +8,12 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::{DeviceCommandFlags, EXPIRED};
+use tiebeam_core::device_action::{DeviceCommandStopAndPermitFlags, EXPIRED};
 use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -31,14 +31,14 @@ pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 /// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
 /// request counts as an action on the device, so the job's first such request consumes one use of a
 /// permit.
-pub(crate) const DEVICE_POLICY: DeviceCommandFlags =
-    DeviceCommandFlags { expires: true, counts: true, restores: false };
+pub(crate) const DEVICE_POLICY: DeviceCommandStopAndPermitFlags =
+    DeviceCommandStopAndPermitFlags { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
-pub(crate) const EXTERNAL_POLICY: DeviceCommandFlags =
-    DeviceCommandFlags { counts: false, ..DEVICE_POLICY };
+pub(crate) const EXTERNAL_POLICY: DeviceCommandStopAndPermitFlags =
+    DeviceCommandStopAndPermitFlags { counts: false, ..DEVICE_POLICY };
 /// The policy for a request that reverts an earlier step of the job.
-pub(crate) const RESTORE_POLICY: DeviceCommandFlags =
-    DeviceCommandFlags { restores: true, ..EXTERNAL_POLICY };
+pub(crate) const RESTORE_POLICY: DeviceCommandStopAndPermitFlags =
+    DeviceCommandStopAndPermitFlags { restores: true, ..EXTERNAL_POLICY };
 
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl<'a> DeviceActionContext<'a> {
     /// owns the job. This execution must make no further decisions, even if its node becomes the
     /// master again.
     pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
-        let job = self.run.world().own_job().filter(|_| self.run.raft_term() == self.term);
+        let job = self.run.environment().own_job().filter(|_| self.run.raft_term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
     }
 
@@ -183,7 +183,7 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn probe_once(
         &self,
         question: DeviceProbeKind,
-        checks: &[DeviceCheck],
+        checks: &[DeviceCheckKind],
     ) -> Result<DeviceCheckReport, JobError> {
         let base = DevicePollRequest {
             timeout_s: question.timeout_s(),
@@ -208,14 +208,14 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the device until some node manages to run its `state` check. A probe that no node
     /// could run must not count as an unresponsive machine. Otherwise a healthy machine would be
     /// restarted by the most forceful method.
-    pub async fn poll_until_state_check_runs(
+    pub async fn probe_until_state_check_runs(
         &self,
-        checks: &[DeviceCheck],
+        checks: &[DeviceCheckKind],
     ) -> Result<DeviceCheckReport, JobError> {
         let began_s = self.now_s();
         loop {
             let report = self.probe_once(DeviceProbeKind::Checks, checks).await?;
-            let Some(Err(failure)) = report.cells.get(&DeviceCheck::State) else {
+            let Some(Err(failure)) = report.cells.get(&DeviceCheckKind::State) else {
                 return Ok(report);
             };
             match self.now_s() >= began_s + self.device.entry.shutdown_timeout_s() {
@@ -232,8 +232,8 @@ impl<'a> DeviceActionContext<'a> {
     }
 
     /// Probes the machine's current status.
-    pub async fn probe_status(&self) -> Result<MachineStatus, JobError> {
-        Ok(MachineStatus::from_report(
+    pub async fn probe_status(&self) -> Result<MachinePowerAndBootStatus, JobError> {
+        Ok(MachinePowerAndBootStatus::from_report(
             &self.probe_once(DeviceProbeKind::Checks, &machine_status::CHECKS).await?,
         ))
     }
@@ -269,7 +269,7 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn send_at_most_once(
         &self,
         key: &str,
-        (step, policy): (DeviceActionRequest, DeviceCommandFlags),
+        (step, policy): (DeviceActionRequest, DeviceCommandStopAndPermitFlags),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<DeviceRequestResult, JobError> {
         let job = self.current_job()?;
@@ -286,12 +286,12 @@ impl<'a> DeviceActionContext<'a> {
         };
         // Send no policy flags for a job that was submitted before the cluster's feature level
         // supported them. Some nodes may still run a version that does not know these flags.
-        let policy = if self.current_job()?.own_device_action().is_some()
-            || job.excludes_queue_from_deadline()
+        let policy = if self.current_job()?.direct_device_action().is_some()
+            || job.deadline_starts_after_queue()
         {
             policy
         } else {
-            DeviceCommandFlags::default()
+            DeviceCommandStopAndPermitFlags::default()
         };
         match self
             .run
@@ -323,7 +323,7 @@ impl<'a> DeviceActionContext<'a> {
             words.insert("user".to_owned(), self.run.caller().to_owned());
         }
         let target = self.device.target.clone();
-        let logins = self.registry.select_credentials(to.required_credential_names(&target));
+        let logins = self.registry.credentials_by_names(to.required_credential_names(&target));
         let timeout_s = to.time_limit_s();
         let act = Some(Box::new(PreparedDeviceRequest { target, logins, to, grant: None }));
         CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }

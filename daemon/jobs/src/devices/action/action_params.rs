@@ -58,7 +58,7 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
 };
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum DeviceActionKind {
+pub(crate) enum ParsedDeviceAction {
     /// Set the power state.
     SetPower(PowerRequest),
     /// Restart with these escalation steps. `None` selects the steps configured for the device.
@@ -75,19 +75,19 @@ pub(crate) struct DeviceActionParams {
     /// The action's name as it appears in permits and listings.
     pub verb_name: String,
     /// The parsed action, for the job function.
-    pub verb: DeviceActionKind,
+    pub verb: ParsedDeviceAction,
     /// Whether `force` is given.
     pub is_forced: bool,
 }
 
-impl DeviceActionKind {
+impl ParsedDeviceAction {
     /// Parses a value of the `to` parameter of `device_power`.
-    pub fn from_power_name(word: &str) -> Option<DeviceActionKind> {
+    pub fn from_power_param(word: &str) -> Option<ParsedDeviceAction> {
         match word {
-            "soft_off" => Some(DeviceActionKind::SetPower(PowerRequest::SoftOff)),
-            "reset" => Some(DeviceActionKind::Restart(Some(vec![RebootEscalationStep::Reset]))),
-            "cycle" => Some(DeviceActionKind::Restart(Some(vec![RebootEscalationStep::Cycle]))),
-            word => PowerRequest::from_name(word).map(DeviceActionKind::SetPower),
+            "soft_off" => Some(ParsedDeviceAction::SetPower(PowerRequest::SoftOff)),
+            "reset" => Some(ParsedDeviceAction::Restart(Some(vec![RebootEscalationStep::Reset]))),
+            "cycle" => Some(ParsedDeviceAction::Restart(Some(vec![RebootEscalationStep::Cycle]))),
+            word => PowerRequest::from_name(word).map(ParsedDeviceAction::SetPower),
         }
     }
 }
@@ -112,9 +112,9 @@ impl DeviceActionParams {
         let program = shared_params::str_param(params, "program");
         let (job, word, verb) = if params.contains_key("to") {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
-            ("device_power", to, DeviceActionKind::from_power_name(to).ok_or_else(wrong)?)
+            ("device_power", to, ParsedDeviceAction::from_power_param(to).ok_or_else(wrong)?)
         } else if params.contains_key("program") {
-            ("device_run", program, DeviceActionKind::Run(program.to_owned()))
+            ("device_run", program, ParsedDeviceAction::Run(program.to_owned()))
         } else {
             let names = shared_params::string_list_param(params, "ladder");
             let rungs = device_selector::split_selectors(&names)
@@ -124,7 +124,7 @@ impl DeviceActionParams {
             (
                 "device_reboot",
                 "reboot",
-                DeviceActionKind::Restart(params.contains_key("ladder").then_some(rungs)),
+                ParsedDeviceAction::Restart(params.contains_key("ladder").then_some(rungs)),
             )
         };
         Ok(DeviceActionParams {
@@ -146,19 +146,19 @@ impl DeviceActionParams {
     /// Whether the action is a restart, which counts towards the device's daily restart limit
     /// (`per_day`).
     pub fn is_restart(&self) -> bool {
-        matches!(self.verb, DeviceActionKind::Restart(_))
+        matches!(self.verb, ParsedDeviceAction::Restart(_))
     }
 
     /// Whether the device action may take a machine down. Only powering on cannot.
     pub fn is_disruptive(&self) -> bool {
-        self.verb != DeviceActionKind::SetPower(PowerRequest::On)
+        self.verb != ParsedDeviceAction::SetPower(PowerRequest::On)
     }
 
     /// The escalation steps for restarting a device: the caller's `ladder` if given, otherwise the
     /// device's configured steps.
     pub fn escalation_steps(&self, device: &Device) -> Vec<RebootEscalationStep> {
         match &self.verb {
-            DeviceActionKind::Restart(Some(rungs)) => rungs.clone(),
+            ParsedDeviceAction::Restart(Some(rungs)) => rungs.clone(),
             _ => device.entry.escalation_steps(),
         }
     }
@@ -187,14 +187,14 @@ impl DeviceActionParams {
 
 /// Whether the call names exactly one device, so that the job runs without child jobs. Only the
 /// selector's text decides, so the check at submission and the job function always agree.
-pub(super) fn is_single_device(params: &Params) -> bool {
+pub(super) fn selects_single_device(params: &Params) -> bool {
     let selectors = shared_params::device_selectors(params);
     let items = Vec::from_iter(device_selector::split_selectors(&selectors));
     matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
 }
 
 fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
-    let one = is_single_device(params).then(|| {
+    let one = selects_single_device(params).then(|| {
         let registry = DeviceRegistry::from_config_for_device(
             &state.config,
             &shared_params::device_selectors(params).concat(),
@@ -220,7 +220,7 @@ pub(crate) fn action_permit_scope(
     // Return early if no permit (delegated right) can matter: the caller holds none, may not issue
     // any, and names several devices. A call for one device is always examined, because it may be a
     // child job that inherits its parent job's permits.
-    if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
+    if !has_permit && !state.may_issue_permits(caller.user) && !selects_single_device(params) {
         return JobPermitScope::default();
     }
     let registry = DeviceRegistry::from_config(&state.config);
@@ -231,15 +231,14 @@ pub(crate) fn action_permit_scope(
     else {
         return JobPermitScope::default();
     };
-    let aim =
-        devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
-            ActionOnDevice {
-                device: target.name.clone(),
-                verb: call.verb_name.clone(),
-                restarts: call.is_restart(),
-                member: entry.node.filter(|_| call.is_disruptive()),
-            }
-        });
+    let aim = devices.first().filter(|_| selects_single_device(params)).map(
+        |Device { entry, target }| ActionOnDevice {
+            device: target.name.clone(),
+            verb: call.verb_name.clone(),
+            restarts: call.is_restart(),
+            member: entry.node.filter(|_| call.is_disruptive()),
+        },
+    );
     JobPermitScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
@@ -266,10 +265,10 @@ fn check_devices_support_action(
         return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
     }
     match &call.verb {
-        DeviceActionKind::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
-        DeviceActionKind::Run(program) => {
-            registry.find_action_program("program", program).map(drop)
+        ParsedDeviceAction::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
+        ParsedDeviceAction::Run(program) => {
+            registry.find_device_action_program("program", program).map(drop)
         }
-        DeviceActionKind::Restart(None) | DeviceActionKind::SetPower(_) => Ok(()),
+        ParsedDeviceAction::Restart(None) | ParsedDeviceAction::SetPower(_) => Ok(()),
     }
 }

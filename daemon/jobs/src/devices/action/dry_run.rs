@@ -2,14 +2,14 @@
 //! one line for each.
 
 use super::action_context::DeviceActionContext;
-use super::action_params::{DeviceActionKind, DeviceActionParams};
+use super::action_params::{DeviceActionParams, ParsedDeviceAction};
 use super::{multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::escalation_step::RebootEscalationStep;
-use tiebeam_devices::machine_status::MachineStatus;
+use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Describes the planned steps in one line per device, keyed by device name.
@@ -19,7 +19,7 @@ pub(super) async fn preview_action(
     devices: Vec<Device>,
 ) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let (others, last) = multi_device::partition_cluster_nodes_last(run, call, devices);
+    let (others, last) = multi_device::split_off_cluster_node_devices(run, call, devices);
     let machines =
         others.iter().chain(&last).map(|one| DeviceActionContext::new(run, &registry, call, one));
     let machines = Vec::from_iter(machines);
@@ -35,7 +35,7 @@ pub(super) async fn preview_action(
             let steps = quorum_guard::check_quorum_survives(machine, &gone).and(steps);
             // A cluster node that is powered off stays offline, so count it as gone in the quorum
             // check of later devices.
-            let stays_away = steps.is_ok() && matches!(call.verb, DeviceActionKind::SetPower(_));
+            let stays_away = steps.is_ok() && matches!(call.verb, ParsedDeviceAction::SetPower(_));
             gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
             let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));
             lines.insert(machine.name().to_owned(), line.into());
@@ -46,7 +46,7 @@ pub(super) async fn preview_action(
 
 async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<String, JobError> {
     let DeviceActionContext { run, call, .. } = machine;
-    if let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
+    if let Some(why) = run.environment().latest_state().device_busy_reason(machine.name()) {
         return Err(JobError::Declined(why));
     }
     let (system, status) =
@@ -54,14 +54,14 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
     let pending_work =
         system.updating.or(system.starting).filter(|_| call.is_disruptive() && !call.is_forced);
     let act = match &call.verb {
-        DeviceActionKind::SetPower(to) if status.has_power_state(to.resulting_power_state()) => {
+        ParsedDeviceAction::SetPower(to) if status.has_power_state(to.resulting_power_state()) => {
             format!("nothing: the power is {}", to.resulting_power_state())
         }
-        DeviceActionKind::SetPower(_) => format!("{} by its BMC", call.verb_name),
-        DeviceActionKind::Run(program) => format!("run {program}"),
-        DeviceActionKind::Restart(_) => describe_escalation_steps(machine, &status),
+        ParsedDeviceAction::SetPower(_) => format!("{} by its BMC", call.verb_name),
+        ParsedDeviceAction::Run(program) => format!("run {program}"),
+        ParsedDeviceAction::Restart(_) => describe_escalation_steps(machine, &status),
     };
-    let primaries = quorum_guard::check_databases_survive(machine).await?;
+    let primaries = quorum_guard::check_databases_stay_writable(machine).await?;
     let steps = [
         run.bool_param("drain", false).then(|| "drain".to_owned()),
         pending_work.map(|work| format!("wait for {work}")),
@@ -75,7 +75,7 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
 
 fn describe_escalation_steps(
     DeviceActionContext { registry, call, device, .. }: &DeviceActionContext<'_>,
-    status: &MachineStatus,
+    status: &MachinePowerAndBootStatus,
 ) -> String {
     let mut then = "";
     let describe =

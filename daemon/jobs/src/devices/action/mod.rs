@@ -26,7 +26,7 @@ pub(crate) use preconditions::restart_limit_reason;
 use super::{access_rights, shared_params as device_params};
 use crate::{JobError, Run};
 use action_context::DeviceActionContext;
-use action_params::{DeviceActionKind, DeviceActionParams};
+use action_params::{DeviceActionParams, ParsedDeviceAction};
 use action_result::DeviceActionOutput;
 use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -45,7 +45,7 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     if run.is_action_dry_run() {
         return dry_run::preview_action(&run, &call, chosen()?).await;
     }
-    if !action_params::is_single_device(run.params()) {
+    if !action_params::selects_single_device(run.params()) {
         return multi_device::run_on_many_devices(&run, &call, chosen).await;
     }
     let registry = DeviceRegistry::from_config(&state.config);
@@ -83,11 +83,13 @@ async fn run_single_device_action(
     let acted = async {
         slurm_drain::drain_if_requested(machine).await?;
         match &machine.call.verb {
-            DeviceActionKind::SetPower(to) => set_power::set_power(machine, *to, job_output).await,
-            DeviceActionKind::Restart(_) => {
+            ParsedDeviceAction::SetPower(to) => {
+                set_power::set_power(machine, *to, job_output).await
+            }
+            ParsedDeviceAction::Restart(_) => {
                 restart_escalation::restart_device(machine, job_output).await
             }
-            DeviceActionKind::Run(name) => {
+            ParsedDeviceAction::Run(name) => {
                 run_program::run_device_program(machine, name, job_output).await
             }
         }
@@ -96,5 +98,5 @@ async fn run_single_device_action(
         return slurm_drain::revert_drain(machine, &error).await.and(Err(error));
     }
     quorum_guard::wait_for_node_state(machine).await?;
-    slurm_drain::resume_if_requested(machine).await
+    slurm_drain::resume_in_slurm_if_requested(machine).await
 }

@@ -56,20 +56,20 @@ impl DeviceChildJobResult {
 /// Splits the devices into two lists: the devices that may be handled concurrently, and the cluster
 /// nodes that the action disrupts. In the second list, non-voters come first, then offline voters,
 /// then online voters. The master comes last, so that leadership is transferred only once.
-pub(crate) fn partition_cluster_nodes_last(
+pub(crate) fn split_off_cluster_node_devices(
     run: &Run,
     call: &DeviceActionParams,
     mut devices: Vec<Device>,
 ) -> (Vec<Device>, Vec<Device>) {
-    let world = run.world();
+    let environment = run.environment();
     let state = run.state();
     let rank = |device: &Device| {
         let node = device.entry.node.filter(|_| call.is_disruptive())?;
         let votes = state.members.get(&node)?.voter;
         Some((
-            node == world.cluster().master_and_term().0,
+            node == environment.cluster().master_and_term().0,
             votes,
-            world.cluster().node_state(node) == MemberLiveness::Online,
+            environment.cluster().node_state(node) == MemberLiveness::Online,
         ))
     };
     devices.sort_by_cached_key(|device| (rank(device), natural::key(&device.target.name)));
@@ -92,12 +92,12 @@ pub(crate) async fn run_on_many_devices(
     call: &DeviceActionParams,
     select_devices: impl FnOnce() -> Result<Vec<Device>, RpcError>,
 ) -> Result<Value, JobError> {
-    let reason = run.world().own_job().and_then(|job| job.record.reason.clone());
+    let reason = run.environment().own_job().and_then(|job| job.record.reason.clone());
     call.check_force_has_reason(reason.as_deref())?;
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
     let order = async {
-        Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, call, select_devices()?)).map(names))
+        Ok(<[_; 2]>::from(split_off_cluster_node_devices(run, call, select_devices()?)).map(names))
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();
@@ -133,7 +133,7 @@ impl<'a> MultiDeviceActionRunner<'a> {
         let mut live = FuturesUnordered::new();
         let mut new = new.into_iter();
         for name in begun {
-            let ended = self.run.world().recorded_value(&child_result_key(name)).is_some();
+            let ended = self.run.environment().recorded_value(&child_result_key(name)).is_some();
             let child = run_child_job(self.run, self.call, name);
             if ended { self.results.push(child.await?) } else { live.push(child) }
         }
@@ -156,7 +156,7 @@ impl<'a> MultiDeviceActionRunner<'a> {
     }
 
     fn was_child_started(&self, name: &str) -> bool {
-        self.run.world().recorded_value(&child_started_key(name)).is_some()
+        self.run.environment().recorded_value(&child_started_key(name)).is_some()
     }
 
     fn failure_count(&self) -> usize {
@@ -224,10 +224,10 @@ async fn run_child_job<'a>(
         child_options: ChildJobOptions::default(),
     };
     let term = run.raft_term();
-    let world = run.world();
+    let environment = run.environment();
     let end = async {
-        world.record_value(&child_started_key(name), Value::Null).await?;
-        match world.run_child(child).await {
+        environment.record_value(&child_started_key(name), Value::Null).await?;
+        match environment.run_child(child).await {
             Ok(record) => Ok(DeviceChildJobResult::from_record(name, &record)),
             // The term changed, so record no result. The child job may still be running, and the
             // next master will find it.

@@ -1,7 +1,7 @@
 //! The preconditions of an action. Some are checked once, and some before each request.
 
 use super::action_context::{DeviceActionContext, failed_check_to_job_error};
-use super::action_params::DeviceActionKind;
+use super::action_params::ParsedDeviceAction;
 use super::{quorum_guard, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
@@ -9,7 +9,7 @@ use crate::devices::status_advice;
 use futures_util::future::try_join;
 use tiebeam_core::State;
 use tiebeam_core::device_action::{self, ADVICE_KEY};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
@@ -51,13 +51,13 @@ pub(crate) async fn check_preconditions_once(
     let job = machine.current_job()?;
     let member = device.entry.node.filter(|_| call.is_disruptive());
     if !job.locks.contains(&device_action::device_action_lock(machine.name()))
-        || job.own_device_action().is_some_and(|aim| aim.member != member)
+        || job.direct_device_action().is_some_and(|aim| aim.member != member)
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
     // Skip the remaining checks for a job that was submitted before a cluster upgrade, and so has
     // no recorded target device. Such a job may already have sent its request.
-    if job.own_device_action().is_none() {
+    if job.direct_device_action().is_none() {
         return Ok(());
     }
     let followed =
@@ -71,14 +71,14 @@ pub(crate) async fn check_preconditions(
     machine: &DeviceActionContext<'_>,
 ) -> Result<BmcSystem, JobError> {
     let call = machine.call;
-    let world = machine.run.world();
+    let environment = machine.run.environment();
     check_device_not_held(machine)?;
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
     if call.is_restart() && !call.is_forced {
         let why = restart_limit_reason(
-            &world.latest_state(),
+            &environment.latest_state(),
             machine.device,
-            world.clock().cluster_time_us(),
+            environment.clock().cluster_time_us(),
         );
         decline_if(why.map(|why| format!("{why}. `force` with a reason passes that")))?;
     }
@@ -90,7 +90,7 @@ pub(crate) async fn check_preconditions(
 /// Declines the job if the device is unregistered or has a hold (reservation) that excludes this
 /// job. Uses the latest configuration, because a hold may have been placed while the job waited.
 pub(crate) fn check_device_not_held(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    let state = machine.run.world().latest_state();
+    let state = machine.run.environment().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
     let job = machine.current_job()?;
@@ -107,7 +107,7 @@ pub(crate) fn check_device_not_held(machine: &DeviceActionContext<'_>) -> Result
 pub(crate) fn check_permit_covers_device(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
-    let state = machine.run.world().latest_state();
+    let state = machine.run.environment().latest_state();
     let caller = machine.run.caller_and_time();
     if state.may_issue_permits(caller.user) || machine.current_job()?.has_logged_device_request() {
         return Ok(());
@@ -133,7 +133,9 @@ pub(crate) async fn in_use_reason(
 ) -> Result<Option<String>, JobError> {
     let DeviceActionContext { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
-        DeviceActionKind::Run(program) => registry.find_action_program("program", program)?.rekeys,
+        ParsedDeviceAction::Run(program) => {
+            registry.find_device_action_program("program", program)?.rekeys
+        }
         _ => call.is_disruptive(),
     };
     let has_scheduler = device.entry.scheduler.is_some();
@@ -143,23 +145,28 @@ pub(crate) async fn in_use_reason(
         return Ok(None);
     }
     let report = machine
-        .poll_until_state_check_runs(&[DeviceCheck::State, DeviceCheck::Jobs, DeviceCheck::Users])
+        .probe_until_state_check_runs(&[
+            DeviceCheckKind::State,
+            DeviceCheckKind::Jobs,
+            DeviceCheckKind::Users,
+        ])
         .await?;
     if report.state == Some(DeviceState::Off) {
         return Ok(None);
     }
-    let counted = |check: DeviceCheck| {
+    let counted = |check: DeviceCheckKind| {
         let count = report.value_of_check(&check).as_u64().filter(|count| *count > 0)?;
         Some(format!("it is in use: {check} {count}"))
     };
     let is_up = report.state == Some(DeviceState::Up);
-    let without_slurm =
-        |why: &str| match has_scheduler && !report.value_of_check(&DeviceCheck::Jobs).is_u64() {
-            true => {
-                Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
-            }
-            false => counted(DeviceCheck::Jobs),
-        };
+    let without_slurm = |why: &str| match has_scheduler
+        && !report.value_of_check(&DeviceCheckKind::Jobs).is_u64()
+    {
+        true => {
+            Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
+        }
+        false => counted(DeviceCheckKind::Jobs),
+    };
     let jobs_reason = match slurm_drain::query_slurm_status(machine, 0).await {
         // Ignore Slurm's job list for an unresponsive machine, because Slurm keeps listing the jobs
         // of a hung machine.
@@ -170,13 +177,13 @@ pub(crate) async fn in_use_reason(
         Ok(slurm_node) => slurm_node.queue_error.and_then(|why| without_slurm(&why)),
         Err(failure) => without_slurm(&failure.why),
     };
-    Ok(jobs_reason.or(counted(DeviceCheck::Users)))
+    Ok(jobs_reason.or(counted(DeviceCheckKind::Users)))
 }
 
 /// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
 /// undeclared cluster node.
 async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
-    let mut report = machine.probe_once(DeviceProbeKind::Machine, &[DeviceCheck::Bmc]).await?;
+    let mut report = machine.probe_once(DeviceProbeKind::Machine, &[DeviceCheckKind::Bmc]).await?;
     quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
     let needs_bmc = machine.call.job == "device_power";
     if let Some(failure) = report
@@ -217,13 +224,15 @@ pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Re
         if machine.now_s() >= began_s + BMC_BUSY_WAIT_S {
             return decline_if(Some(format!("{why}. `force` with a reason passes that")));
         }
-        machine.run.world().report_progress(0, &format!("{} waits: {why}", machine.name()));
+        machine.run.environment().report_progress(0, &format!("{} waits: {why}", machine.name()));
         machine.backoff(began_s).await?;
     }
 }
 
 /// Checks the preconditions immediately before a request. Returns the node that is to send it.
-pub(crate) async fn check_before_send(machine: &DeviceActionContext<'_>) -> Result<u32, JobError> {
+pub(crate) async fn prepare_send_and_choose_node(
+    machine: &DeviceActionContext<'_>,
+) -> Result<u32, JobError> {
     wait_until_bmc_idle(machine).await?;
     check_permit_covers_device(machine)?;
     quorum_guard::prepare_node_outage(machine).await?;

@@ -2,7 +2,7 @@
 //! time, and any database primary on them is switched over first.
 
 use super::action_context::DeviceActionContext;
-use super::action_params::DeviceActionKind;
+use super::action_params::ParsedDeviceAction;
 use crate::JobError;
 use crate::database_switchover::NodeDatabaseEvacuation;
 use serde_json::Value;
@@ -23,11 +23,14 @@ const STEADY_S: u64 = 5;
 
 /// The cluster node that this action may take down, if any.
 pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option<u32> {
-    let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
+    let is_member =
+        |node: &u32| machine.run.environment().latest_state().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
 
-fn affected_databases<'a>(machine: &DeviceActionContext<'a>) -> Option<NodeDatabaseEvacuation<'a>> {
+fn database_evacuation_for_device<'a>(
+    machine: &DeviceActionContext<'a>,
+) -> Option<NodeDatabaseEvacuation<'a>> {
     let node = affected_cluster_node(machine)?;
     let remedy = (!machine.call.is_forced).then_some("bring a standby back, or use db_stop");
     Some(NodeDatabaseEvacuation { run: machine.run, node, stops_instances: true, remedy })
@@ -35,10 +38,10 @@ fn affected_databases<'a>(machine: &DeviceActionContext<'a>) -> Option<NodeDatab
 
 /// Declines the job if a database would take no writes while the device is down. Returns the names
 /// of the databases that need a switchover.
-pub(crate) async fn check_databases_survive(
+pub(crate) async fn check_databases_stay_writable(
     machine: &DeviceActionContext<'_>,
 ) -> Result<Vec<String>, JobError> {
-    match affected_databases(machine) {
+    match database_evacuation_for_device(machine) {
         Some(databases) => databases.check_all_stay_writable().await,
         None => Ok(Vec::new()),
     }
@@ -50,7 +53,7 @@ pub(crate) fn refuse_undeclared_cluster_node(
     machine: &DeviceActionContext<'_>,
     report: &DeviceCheckReport,
 ) -> Result<(), JobError> {
-    let state = machine.run.world().latest_state();
+    let state = machine.run.environment().latest_state();
     let named = machine.device.entry.node;
     for node in
         state.members.keys().filter(|node| Some(**node) != named && machine.call.is_disruptive())
@@ -58,7 +61,7 @@ pub(crate) fn refuse_undeclared_cluster_node(
         let member = state.config.redacted_value(&State::node_path(*node)).unwrap_or_default();
         let facts = machine.run.cluster().node_facts(*node);
         if let Some(sign) =
-            attribute_matching_node(machine.device, report, &member, &facts["machine"])
+            device_attribute_matching_node(machine.device, report, &member, &facts["machine"])
         {
             return Err(JobError::Declined(format!(
                 "by its {sign} it is a node of this cluster; run device_set with `node: {node}`"
@@ -69,7 +72,7 @@ pub(crate) fn refuse_undeclared_cluster_node(
 }
 
 /// The attribute (UUID, address or name) that identifies the device as this cluster node, if any.
-fn attribute_matching_node(
+fn device_attribute_matching_node(
     device: &Device,
     report: &DeviceCheckReport,
     member: &Value,
@@ -98,8 +101,8 @@ pub(crate) fn check_quorum_survives(
     machine: &DeviceActionContext<'_>,
     gone: &[u32],
 ) -> Result<(), JobError> {
-    let world = machine.run.world();
-    let state = world.latest_state();
+    let environment = machine.run.environment();
+    let state = environment.latest_state();
     let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
     let Some(own) = affected_cluster_node(machine).filter(|node| voters.contains(node)) else {
         return Ok(());
@@ -108,13 +111,13 @@ pub(crate) fn check_quorum_survives(
         .acts
         .values()
         .flatten()
-        .filter_map(|act| act.node_at_risk_of_outage(world.clock().cluster_time_us()));
+        .filter_map(|act| act.node_at_risk_of_outage(environment.clock().cluster_time_us()));
     let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
     let is_available = |node: &&u32| {
         **node != own
             && !gone.contains(node)
             && !unsure.contains(node)
-            && world.cluster().node_state(**node) == MemberLiveness::Online
+            && environment.cluster().node_state(**node) == MemberLiveness::Online
     };
     let left = voters.len() - 1;
     let online = voters.iter().filter(is_available).count();
@@ -133,18 +136,18 @@ pub(crate) fn check_quorum_survives(
 
 /// Like `check_quorum_survives`, but counts only voters that the master hears from after this call
 /// begins.
-pub(crate) async fn confirm_quorum_survives(
+pub(crate) async fn check_quorum_with_fresh_contact(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
-    let world = machine.run.world();
+    let environment = machine.run.environment();
     let since_us = machine.run.clock().cluster_time_us();
     let check = || {
-        let state = world.latest_state();
+        let state = environment.latest_state();
         let voters = state.voters().map(|(node, _)| node);
         check_quorum_survives(
             machine,
             &Vec::from_iter(
-                voters.filter(|node| !world.cluster().heard_from_node_since(*node, since_us)),
+                voters.filter(|node| !environment.cluster().heard_from_node_since(*node, since_us)),
             ),
         )
     };
@@ -155,8 +158,8 @@ pub(crate) async fn confirm_quorum_survives(
 /// If the action may take down a cluster node, acquires the `nodes` lock and confirms the majority.
 /// Moves the node's primaries away, and transfers leadership if the node is the master.
 pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    let Some(databases) = affected_databases(machine) else { return Ok(()) };
-    let world = machine.run.world();
+    let Some(databases) = database_evacuation_for_device(machine) else { return Ok(()) };
+    let environment = machine.run.environment();
     let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
@@ -164,28 +167,28 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
         // immediately, because it was submitted before a cluster upgrade and cannot acquire a lock
         // while it runs.
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
-            || machine.current_job()?.own_device_action().is_none()
+            || machine.current_job()?.direct_device_action().is_none()
         {
             let why = "it is a cluster node, and the lock `nodes` is taken; see lock_list";
             return Err(JobError::Declined(why.to_owned()));
         }
-        match world.latest_state().locks_held.conflicts_with_any(&lock) {
+        match environment.latest_state().locks_held.conflicts_with_any(&lock) {
             true => machine.backoff(began_s).await?,
-            false => world.try_acquire_lock(lock[0].clone()).await?,
+            false => environment.try_acquire_lock(lock[0].clone()).await?,
         }
     }
-    confirm_quorum_survives(machine).await?;
-    databases.move_primaries_away(&[]).await?;
-    step_down_if_affected(machine).await
+    check_quorum_with_fresh_contact(machine).await?;
+    databases.switch_over_primaries(&[]).await?;
+    step_down_if_master_affected(machine).await
 }
 
 /// Transfers leadership if the action may take down the master.
-pub(crate) async fn step_down_if_affected(
+pub(crate) async fn step_down_if_master_affected(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
-    let world = machine.run.world();
-    if affected_cluster_node(machine) == Some(world.cluster().master_and_term().0) {
-        world.cluster().transfer_leadership(&[]).await?;
+    let environment = machine.run.environment();
+    if affected_cluster_node(machine) == Some(environment.cluster().master_and_term().0) {
+        environment.cluster().transfer_leadership(&[]).await?;
         return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
     }
     Ok(())
@@ -196,10 +199,10 @@ pub(crate) async fn step_down_if_affected(
 pub(crate) async fn wait_for_node_state(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let has_acted = machine.current_job()?.has_logged_device_request();
     let Some(node) = affected_cluster_node(machine).filter(|_| has_acted) else { return Ok(()) };
-    let world = machine.run.world();
-    let is_off = matches!(machine.call.verb, DeviceActionKind::SetPower(_));
-    let is_settled = || match world.cluster().node_state(node) {
-        MemberLiveness::Online => !is_off && world.cluster().is_caught_up(node),
+    let environment = machine.run.environment();
+    let is_off = matches!(machine.call.verb, ParsedDeviceAction::SetPower(_));
+    let is_settled = || match environment.cluster().node_state(node) {
+        MemberLiveness::Online => !is_off && environment.cluster().is_caught_up(node),
         _ => is_off,
     };
     let began_s = machine.memoize_cluster_time("settling").await?;

@@ -10,7 +10,7 @@ use crate::JobError;
 use serde_json::json;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::escalation_step::RebootEscalationStep;
-use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
 
 /// An escalation step whose request may have reached the machine.
@@ -18,7 +18,7 @@ struct DeviceRestartAttempt {
     rung: RebootEscalationStep,
     /// The key prefix of this attempt's memoized values and commands.
     key: String,
-    before: MachineStatus,
+    before: MachinePowerAndBootStatus,
     step: DeviceActionRequest,
     sent: DeviceRequestDelivery,
     /// The cluster time, in seconds, of the log entry that started the restart request.
@@ -27,7 +27,7 @@ struct DeviceRestartAttempt {
 
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
 /// status.
-type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachineStatus, u64);
+type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachinePowerAndBootStatus, u64);
 
 struct DeviceRestartEscalation<'a> {
     machine: &'a DeviceActionContext<'a>,
@@ -35,7 +35,7 @@ struct DeviceRestartEscalation<'a> {
     /// One message for each escalation step that failed.
     failures: Vec<String>,
     /// The most recently polled status.
-    status: MachineStatus,
+    status: MachinePowerAndBootStatus,
     last: Option<DeviceRestartAttempt>,
     /// Whether the job has cut the power and no later poll has shown that the power is on.
     is_left_off: bool,
@@ -67,13 +67,13 @@ pub(super) async fn restart_device(
 /// come up during those waits.
 async fn prepare_outage_and_probe(
     machine: &DeviceActionContext<'_>,
-) -> Result<MachineStatus, JobError> {
+) -> Result<MachinePowerAndBootStatus, JobError> {
     preconditions::wait_until_bmc_idle(machine).await?;
     if !machine.current_job()?.has_logged_device_request() {
         quorum_guard::prepare_node_outage(machine).await?;
     }
-    Ok(MachineStatus::from_report(
-        &machine.poll_until_state_check_runs(&machine_status::CHECKS).await?,
+    Ok(MachinePowerAndBootStatus::from_report(
+        &machine.probe_until_state_check_runs(&machine_status::CHECKS).await?,
     ))
 }
 
@@ -95,7 +95,7 @@ impl DeviceRestartEscalation<'_> {
             {
                 return Ok(());
             }
-            if self.last.is_some() && self.status.has_ssh_key_problem() {
+            if self.last.is_some() && self.status.is_ssh_login_or_key_rejected() {
                 break;
             }
         }
@@ -140,7 +140,7 @@ impl DeviceRestartEscalation<'_> {
             Ok(step) => step,
             Err(why) => return Ok(self.record_failure(rung, &format!("left out ({why})"))),
         };
-        machine.run.world().report_progress(
+        machine.run.environment().report_progress(
             0,
             &format!("{}: {}", machine.name(), rung.describe_for_dry_run(machine.device)),
         );
@@ -148,7 +148,7 @@ impl DeviceRestartEscalation<'_> {
             .send_at_most_once(
                 &key,
                 (step.clone(), DEVICE_POLICY),
-                preconditions::check_before_send(machine),
+                preconditions::prepare_send_and_choose_node(machine),
             )
             .await?;
         if answer.sent == DeviceRequestDelivery::NotSent {
@@ -171,7 +171,9 @@ impl DeviceRestartEscalation<'_> {
             (DeviceRestartOutcome::NotDown, _) => {
                 format!("not down within {} s", entry.shutdown_timeout_s())
             }
-            (DeviceRestartOutcome::NotUp, Err(failure)) if status.has_ssh_key_problem() => {
+            (DeviceRestartOutcome::NotUp, Err(failure))
+                if status.is_ssh_login_or_key_rejected() =>
+            {
                 format!("it answers, but {}", failure.why)
             }
             (DeviceRestartOutcome::NotUp, _) => {
@@ -276,7 +278,7 @@ impl DeviceRestartAttempt {
     /// The recorded cluster time, in seconds, at which the machine was first seen down, possibly by
     /// an earlier master.
     fn recorded_first_seen_down_s(&self, machine: &DeviceActionContext<'_>) -> Option<u64> {
-        machine.run.world().recorded_value(&self.first_seen_down_key())?.as_u64()
+        machine.run.environment().recorded_value(&self.first_seen_down_key())?.as_u64()
     }
 
     fn rebuild_restart_tracker<'a>(

@@ -7,7 +7,7 @@ use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::device_action::DeviceCommandFlags;
+use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
 use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
@@ -21,7 +21,7 @@ pub(super) async fn run_device_program(
     name: &str,
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
-    let program = machine.registry.find_action_program("program", name)?;
+    let program = machine.registry.find_device_action_program("program", name)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
     let mut boot = None;
     if rekeys {
@@ -31,10 +31,10 @@ pub(super) async fn run_device_program(
     // not assume that the program has ended just because the request's deadline has passed.
     let request = (
         DeviceActionRequest::Program { program, words: BTreeMap::new() },
-        DeviceCommandFlags { expires: false, ..DEVICE_POLICY },
+        DeviceCommandStopAndPermitFlags { expires: false, ..DEVICE_POLICY },
     );
     let answer = machine
-        .send_at_most_once("run", request, preconditions::check_before_send(machine))
+        .send_at_most_once("run", request, preconditions::prepare_send_and_choose_node(machine))
         .await?;
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
     job_output.by = Some(json!(name));
@@ -57,7 +57,7 @@ async fn repin_host_key(
     let key = machine.memoize("host-key", wait_for_new_host_key(machine, boot, began_s)).await?;
     let is_registered = machine
         .run
-        .world()
+        .environment()
         .latest_state()
         .config
         .get_by_segments(&["devices", machine.name()])

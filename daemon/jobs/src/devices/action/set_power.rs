@@ -10,7 +10,7 @@ use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckResult;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
@@ -48,7 +48,7 @@ pub(super) async fn set_power(
             .send_at_most_once(
                 &format!("power-{nth}"),
                 request,
-                preconditions::check_before_send(machine),
+                preconditions::prepare_send_and_choose_node(machine),
             )
             .await?;
         last_message = answer.message;
@@ -110,11 +110,12 @@ async fn wait_for_power_state(
 ) -> Result<(u32, DeviceCheckResult), JobError> {
     let began_s = machine.now_s();
     loop {
-        let mut report = machine.probe_once(DeviceProbeKind::Checks, &[DeviceCheck::Power]).await?;
-        if *report.value_of_check(&DeviceCheck::Power) == to.resulting_power_state()
+        let mut report =
+            machine.probe_once(DeviceProbeKind::Checks, &[DeviceCheckKind::Power]).await?;
+        if *report.value_of_check(&DeviceCheckKind::Power) == to.resulting_power_state()
             || machine.now_s() >= began_s + wait_s
         {
-            let power = report.cells.remove(&DeviceCheck::Power).unwrap_or(Ok(Value::Null));
+            let power = report.cells.remove(&DeviceCheckKind::Power).unwrap_or(Ok(Value::Null));
             return Ok((machine.run.master_node_id(), power));
         }
         machine.backoff(began_s).await?;

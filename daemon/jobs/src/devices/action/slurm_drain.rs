@@ -13,7 +13,7 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::action_request::{
     DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::slurm_node_state;
@@ -80,13 +80,14 @@ pub(crate) async fn query_slurm_status(
     };
     let via = probe_requests::slurm_query_node_selectors(&entry.gateway_node_selectors());
     let (member, nodes) =
-        probe_requests::send_probe_returning_node(machine.run, &via, survey).await?;
+        probe_requests::send_probe_and_return_node_id(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
     let (node, found) = found
         .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state = found.value_of_check(&DeviceCheck::Slurm).as_str().unwrap_or_default().to_owned();
+    let state =
+        found.value_of_check(&DeviceCheckKind::Slurm).as_str().unwrap_or_default().to_owned();
     let reason = found
-        .value_of_check(&DeviceCheck::Reason)
+        .value_of_check(&DeviceCheckKind::Reason)
         .as_str()
         .filter(|reason| *reason != NOT_RESPONDING);
     let reason = reason.filter(|_| !slurm_node_state::is_in_service(&state));
@@ -97,7 +98,7 @@ pub(crate) async fn query_slurm_status(
         foreign_reason: reason
             .filter(|text| slurm_node_state::parse_drain_job_id(text).is_none())
             .map(str::to_owned),
-        jobs: found.value_of_check(&DeviceCheck::Jobs).as_u64().unwrap_or(0),
+        jobs: found.value_of_check(&DeviceCheckKind::Jobs).as_u64().unwrap_or(0),
         queue_error: found.failures().next().map(|failure| failure.why.clone()),
         state,
     })
@@ -123,14 +124,14 @@ pub(crate) async fn send_drain_request(
     };
     let policy =
         if change == SlurmDrainRequest::Undrain { RESTORE_POLICY } else { EXTERNAL_POLICY };
-    let world = machine.run.world();
+    let environment = machine.run.environment();
     let mut attempt = 1;
     loop {
         let actor = async {
-            Ok(if world.cluster().node_state(member) == MemberLiveness::Online {
+            Ok(if environment.cluster().node_state(member) == MemberLiveness::Online {
                 member
             } else {
-                world.cluster().master_and_term().0
+                environment.cluster().master_and_term().0
             })
         };
         let answer = machine
@@ -156,7 +157,7 @@ pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Res
             .wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok())
             .await;
         quorum_guard::check_quorum_survives(machine, &[])?;
-        quorum_guard::check_databases_survive(machine).await?;
+        quorum_guard::check_databases_stay_writable(machine).await?;
         Ok(machine.now_s())
     };
     let began_s = machine.memoize("draining", begin).await?;
@@ -204,7 +205,10 @@ pub(crate) async fn wait_until_drained(
         if machine.now_s() >= began_s + timeout_s {
             return Err(JobError::Timeout(format!("drain_s is over: {state}")));
         }
-        machine.run.world().report_progress(0, &format!("{} drains: {state}", machine.name()));
+        machine
+            .run
+            .environment()
+            .report_progress(0, &format!("{} drains: {state}", machine.name()));
         machine.backoff(began_s).await?;
     }
 }
@@ -234,7 +238,9 @@ pub(crate) async fn revert_drain(
 }
 
 /// If the `resume` parameter is set, resumes the machine in Slurm once it is up again.
-pub(crate) async fn resume_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+pub(crate) async fn resume_in_slurm_if_requested(
+    machine: &DeviceActionContext<'_>,
+) -> Result<(), JobError> {
     if machine.run.bool_param("resume", false) {
         resume_in_slurm(machine).await?;
     }

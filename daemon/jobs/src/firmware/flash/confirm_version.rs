@@ -2,7 +2,7 @@
 
 use super::super::inventory::BmcSystemAndFirmware;
 use super::super::out_of_service;
-use super::super::poll_timer::PollTimer;
+use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::FirmwareFlashState;
 use super::restart;
 use crate::JobError;
@@ -59,7 +59,7 @@ pub async fn wait_for_vcenter_reconnect(
                 .await?
                 .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
         {
-            wait.report_and_sleep(
+            wait.report_progress_and_sleep(
                 95,
                 &format!("{}: vCenter does not reach it yet", machine.name()),
             )
@@ -101,9 +101,9 @@ async fn unconfirmed_reason(
 /// Fails if a restarted cluster node stays down for longer than its boot timeout (`up_s`). The job
 /// must not wait longer, because it holds the `nodes` lock, which `node_remove` needs to remove a
 /// dead machine.
-fn fail_if_node_overdue(
+fn fail_if_node_boot_timed_out(
     operation: &FirmwareFlashState<'_>,
-    downtime: PollTimer<'_>,
+    downtime: FirmwarePollTimer<'_>,
     why: &str,
 ) -> Result<(), JobError> {
     let machine = operation.machine;
@@ -150,10 +150,10 @@ async fn poll_stable_version(
         }
         let doubt = unconfirmed_reason(operation, &polled).await?;
         match &doubt {
-            Some(why) if !is_writing => fail_if_node_overdue(operation, downtime, why)?,
+            Some(why) if !is_writing => fail_if_node_boot_timed_out(operation, downtime, why)?,
             _ => downtime = operation.start_poll_timer(),
         }
-        let runs = operation.running_version(&polled).filter(|_| doubt.is_none());
+        let runs = operation.classify_running_version(&polled).filter(|_| doubt.is_none());
         if runs != last {
             (last, agreeing, steady) = (runs.clone(), 0, operation.start_poll_timer());
         }

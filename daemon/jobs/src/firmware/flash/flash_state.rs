@@ -1,7 +1,7 @@
 //! The state that the steps of one update share: progress, deadline and polling.
 
 use super::super::inventory::{self, BmcSystemAndFirmware};
-use super::super::poll_timer::PollTimer;
+use super::super::poll_timer::FirmwarePollTimer;
 use super::super::update_options::flash_limit_s;
 use super::preflight::DeviceStateBeforeFlash;
 use crate::JobError;
@@ -10,7 +10,7 @@ use crate::devices::action::{preconditions, quorum_guard};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use tiebeam_devices::action_request::BmcFirmwareUpdateResponse;
-use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
@@ -89,14 +89,14 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Starts a new poll timer.
-    pub fn start_poll_timer(&self) -> PollTimer<'a> {
-        PollTimer::new(self.machine)
+    pub fn start_poll_timer(&self) -> FirmwarePollTimer<'a> {
+        FirmwarePollTimer::new(self.machine)
     }
 
     /// Reports `state` as progress and sleeps until the next poll. Fails if `limit_s` has expired.
     pub async fn sleep_until_next_poll(
         &self,
-        wait: PollTimer<'_>,
+        wait: FirmwarePollTimer<'_>,
         percent: u8,
         state: &str,
     ) -> Result<(), JobError> {
@@ -109,11 +109,12 @@ impl<'a> FirmwareFlashState<'a> {
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s
-            > run.world().latest_state().clock_us / 1_000_000 + flash_limit_s(run.params()) / 16
+            > run.environment().latest_state().clock_us / 1_000_000
+                + flash_limit_s(run.params()) / 16
         {
             self.machine.memoize_cluster_time(&format!("alive-{now_s}")).await?;
         }
-        wait.report_and_sleep(
+        wait.report_progress_and_sleep(
             percent,
             &format!("{} {}: {state}", self.machine.name(), self.before.item.target),
         )
@@ -121,7 +122,7 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Classifies the firmware version that this poll reports for the target being updated.
-    pub fn running_version(
+    pub fn classify_running_version(
         &self,
         polled: &BmcSystemAndFirmware,
     ) -> Option<ObservedFirmwareVersion> {
@@ -134,8 +135,8 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Checks the preconditions of a request, and returns the node that should send it.
-    pub async fn check_and_choose_sender(&self, takes_down: bool) -> Result<u32, JobError> {
-        quorum_guard::step_down_if_affected(self.machine).await?;
+    pub async fn guard_quorum_and_choose_sender(&self, takes_down: bool) -> Result<u32, JobError> {
+        quorum_guard::step_down_if_master_affected(self.machine).await?;
         if takes_down {
             quorum_guard::prepare_node_outage(self.machine).await?;
         }
@@ -147,7 +148,7 @@ impl<'a> FirmwareFlashState<'a> {
 
     /// The pin of the BMC's new TLS key, if the job has accepted a new key.
     pub fn accepted_bmc_pin(&self) -> Option<String> {
-        Some(self.machine.run.world().recorded_value(REPIN_KEY)?.as_str()?.to_owned())
+        Some(self.machine.run.environment().recorded_value(REPIN_KEY)?.as_str()?.to_owned())
     }
 
     fn bmc_may_restart(&self) -> bool {
@@ -223,7 +224,7 @@ impl<'a> FirmwareFlashState<'a> {
         let mut unpinned = self.device_with_bmc_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceActionContext::new(run, registry, call, &unpinned)
-            .probe_once(DeviceProbeKind::Trust, &[DeviceCheck::Bmc])
+            .probe_once(DeviceProbeKind::Trust, &[DeviceCheckKind::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found
@@ -254,8 +255,10 @@ impl<'a> FirmwareFlashState<'a> {
             params,
             &ChildJobOptions { charged_permit: paid, ..ChildJobOptions::default() },
         );
-        let stored =
-            self.machine.memoize("repinned", self.machine.run.run_required_child(child)).await;
+        let stored = self
+            .machine
+            .memoize("repinned", self.machine.run.run_child_job_or_decline(child))
+            .await;
         stored
             .map_err(|error| JobError::Indeterminate(format!("the new key is not pinned: {error}")))
     }

@@ -1,7 +1,7 @@
 //! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
 use super::super::inventory::{self, BmcSystemAndFirmware};
-use super::super::poll_timer::PollTimer;
+use super::super::poll_timer::FirmwarePollTimer;
 use super::super::{preconditions, update_options};
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
@@ -15,7 +15,7 @@ use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareRestartKind, images_from_config,
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
-use tiebeam_devices::machine_status::MachineStatus;
+use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
@@ -25,7 +25,7 @@ pub struct DeviceStateBeforeFlash {
     /// The inventory item of the firmware target to update.
     pub item: FirmwareInventoryItem,
     /// The machine's status, including whether an ssh login works and the boot id.
-    pub sight: MachineStatus,
+    pub sight: MachinePowerAndBootStatus,
 }
 
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
@@ -41,13 +41,13 @@ pub async fn poll_full_inventory(
             };
         // The timeout starts at the first failed poll, so that a single slow poll cannot exhaust
         // the timeout.
-        let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
+        let wait = *failure_timer.get_or_insert_with(|| FirmwarePollTimer::new(machine));
         if inventory::is_permanent_failure(&failure)
             || wait.has_elapsed_poll_intervals(STALE_VERSION_POLLS)
         {
             return Err(JobError::Declined(failure.to_string()));
         }
-        wait.report_and_sleep(0, &format!("{}: {failure}", machine.name())).await?;
+        wait.report_progress_and_sleep(0, &format!("{}: {failure}", machine.name())).await?;
     }
 }
 
@@ -136,6 +136,6 @@ async fn check_restart_allowed(
     )?;
     machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
     quorum_guard::check_quorum_survives(machine, &[])?;
-    quorum_guard::check_databases_survive(machine).await?;
+    quorum_guard::check_databases_stay_writable(machine).await?;
     decline_if(acts::in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`")))
 }

@@ -18,7 +18,7 @@ use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, ObservedFirmwareVersion};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
-use tiebeam_devices::machine_status::MachineStatus;
+use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
 use tiebeam_proto::Outcome;
 
 /// Prefix of the error for a task that failed after its write appeared to be complete.
@@ -136,7 +136,7 @@ fn restart_refused_error(what: &str, message: &str) -> JobError {
 /// restart is needed.
 async fn wait_until_restart_ready(
     operation: &FirmwareFlashState<'_>,
-) -> Result<Option<MachineStatus>, JobError> {
+) -> Result<Option<MachinePowerAndBootStatus>, JobError> {
     let image = operation.image;
     let before = &operation.before.sight;
     let wait = operation.start_poll_timer();
@@ -145,13 +145,14 @@ async fn wait_until_restart_ready(
     }
     while image.required_restart() != FirmwareRestartKind::None {
         let polled = operation.poll_bmc().await?;
-        check_task_failure(operation, &polled)?;
+        fail_if_bmc_task_failed(operation, &polled)?;
         let is_starting = polled.system.starting.is_some()
             && polled.system.starting != operation.before.seen.system.starting
             && !wait.has_elapsed_seconds(operation.machine.device.entry.boot_timeout_s());
-        let is_new =
-            matches!(operation.running_version(&polled), Some(ObservedFirmwareVersion::New(_)))
-                && polled.firmware.busy_reason().is_none();
+        let is_new = matches!(
+            operation.classify_running_version(&polled),
+            Some(ObservedFirmwareVersion::New(_))
+        ) && polled.firmware.busy_reason().is_none();
         let state = if polled.firmware.tasks.iter().any(|task| task.phase == BmcTaskPhase::Running)
         {
             "its BMC writes"
@@ -195,7 +196,7 @@ async fn wait_until_restart_ready(
 }
 
 /// Fails if the BMC's task has failed while the job was waiting for the restart.
-fn check_task_failure(
+fn fail_if_bmc_task_failed(
     operation: &FirmwareFlashState<'_>,
     polled: &BmcSystemAndFirmware,
 ) -> Result<(), JobError> {
@@ -207,7 +208,7 @@ fn check_task_failure(
     match own.find(|task| task.phase == BmcTaskPhase::Failed) {
         Some(_)
             if matches!(
-                operation.running_version(polled),
+                operation.classify_running_version(polled),
                 Some(ObservedFirmwareVersion::New(_))
             ) =>
         {
@@ -245,7 +246,7 @@ pub async fn send_with_retry(
             if nth > 1 {
                 operation.poll_bmc().await?;
             }
-            operation.check_and_choose_sender(takes_down).await
+            operation.guard_quorum_and_choose_sender(takes_down).await
         };
         let answer = operation
             .machine
@@ -265,7 +266,7 @@ pub async fn send_with_retry(
 /// machine boots by itself.
 async fn shut_down_or_reboot(
     operation: &mut FirmwareFlashState<'_>,
-    status: &MachineStatus,
+    status: &MachinePowerAndBootStatus,
 ) -> Result<bool, JobError> {
     let machine = operation.machine;
     let request_for = |rung: RebootEscalationStep| {

@@ -3,7 +3,7 @@
 //! way, so an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
-use super::super::poll_timer::PollTimer;
+use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
 use crate::devices::action::action_context::{DEVICE_POLICY, DeviceRequestDelivery};
@@ -62,7 +62,8 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         let at_once = operation.applies_immediately();
         let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
-        let sender = operation.check_and_choose_sender(at_once && operation.image.restarts_host());
+        let sender =
+            operation.guard_quorum_and_choose_sender(at_once && operation.image.restarts_host());
         let answer = machine
             .send_at_most_once(
                 &format!("send-{nth}"),
@@ -135,7 +136,7 @@ async fn build_update_request(
     retry_after_s: u64,
 ) -> Result<(BmcFirmwareUpdateRequest, Option<FirmwareDownloadUrlParts>), JobError> {
     let at_once = operation.applies_immediately();
-    let ready = await_retry_and_replicate(operation, attempt, retry_after_s);
+    let ready = await_bmc_ready_and_replicas(operation, attempt, retry_after_s);
     let machine = operation.machine;
     let item = operation.before.item.path.clone();
     if operation.before.seen.firmware.needs_upload {
@@ -144,7 +145,7 @@ async fn build_update_request(
         let target = &operation.before.item.target;
         machine
             .run
-            .world()
+            .environment()
             .report_progress(5, &format!("{name} {target}: a node uploads the image"));
         let upload =
             BmcImageUploadRequest { file: operation.image.file.clone(), item, at_once, copy: None };
@@ -160,7 +161,7 @@ async fn build_update_request(
 
 /// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
 /// that can serve the file to BMCs.
-async fn await_retry_and_replicate(
+async fn await_bmc_ready_and_replicas(
     operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     retry_after_s: u64,
@@ -242,7 +243,10 @@ impl InFlightFirmwareWrite {
                 }
                 None => {
                     machine
-                        .memoize(&format!("written-{nth}"), self.watch_bmc_write(operation, true))
+                        .memoize(
+                            &format!("written-{nth}"),
+                            self.poll_until_write_outcome(operation, true),
+                        )
                         .await?
                 }
             };
@@ -268,7 +272,7 @@ impl InFlightFirmwareWrite {
                     .warn(format!("the BMC answers {message}, and may have the image anyway"));
             }
             watched = machine
-                .memoize(&format!("watched-{nth}"), self.watch_bmc_write(operation, false))
+                .memoize(&format!("watched-{nth}"), self.poll_until_write_outcome(operation, false))
                 .await?;
         }
         let next = watched.0.next_step(served);
@@ -286,7 +290,9 @@ impl InFlightFirmwareWrite {
         };
         let run = operation.machine.run;
         let wait = operation.start_poll_timer();
-        run.world().record_value(&self.attempt.transfer_closed_memo_key(), Value::Null).await?;
+        run.environment()
+            .record_value(&self.attempt.transfer_closed_memo_key(), Value::Null)
+            .await?;
         loop {
             match image_replicas::send_image_store_request(
                 run,
@@ -316,7 +322,7 @@ impl InFlightFirmwareWrite {
         named.or(new.min_by_key(|task| task.phase == BmcTaskPhase::Failed))
     }
 
-    async fn watch_bmc_write(
+    async fn poll_until_write_outcome(
         &self,
         operation: &FirmwareFlashState<'_>,
         is_open: bool,
@@ -341,7 +347,7 @@ impl InFlightFirmwareWrite {
                 continue;
             }
             let own_task = self.find_bmc_task(tasks, &known);
-            let runs = operation.running_version(&polled);
+            let runs = operation.classify_running_version(&polled);
             if let Some(task) = own_task.filter(|task| task.phase == BmcTaskPhase::Failed)
                 && let Some(ObservedFirmwareVersion::Other(what)) = runs
             {
@@ -407,7 +413,7 @@ impl InFlightFirmwareWrite {
         &self,
         own_task: Option<&BmcTask>,
         served: Option<ImageDownloadCompleteness>,
-        quiet: PollTimer<'_>,
+        quiet: FirmwarePollTimer<'_>,
     ) -> Option<FirmwareWriteOutcome> {
         let patience = if served == Some(ImageDownloadCompleteness::Nothing) {
             FETCH_POLLS

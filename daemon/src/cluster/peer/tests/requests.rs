@@ -67,12 +67,16 @@ async fn requests_to_a_restarted_member_use_a_new_connection() {
     let seed = two.shut_down().await;
     let lost = open.await.expect("no panic").expect_err("lost");
     assert!(
-        matches!(lost, PeerTransportError::Lost { node: 2, .. }) && !lost.is_unsent(),
+        matches!(lost, PeerTransportError::Lost { node: 2, .. })
+            && !lost.is_request_definitely_unsent(),
         "{lost}"
     );
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let away = one.peers.request(id, post("/", "b")).await.expect_err("nobody there");
-    assert!(matches!(away, PeerTransportError::Dial { .. }) && away.is_unsent(), "{away}");
+    assert!(
+        matches!(away, PeerTransportError::Dial { .. }) && away.is_request_definitely_unsent(),
+        "{away}"
+    );
     let _two = RunningPeer::start(&site, seed, &known).await;
     let response = one.peers.request(id, post("/", "c")).await.expect("a response");
     assert_eq!(body(response).await, "c");

@@ -38,7 +38,7 @@ fn fill_all(thread: &RunningHistoryStore, source: &History, step: u64) {
 fn assert_complete(thread: &RunningHistoryStore, records: &[Archived]) {
     let history = &thread.history;
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
-    assert_eq!((history.first_contiguous_index(), history.missing_record_count()), (1, 0));
+    assert_eq!((history.contiguous_tail_start_index(), history.missing_record_count()), (1, 0));
     assert_all_found(history, records);
     let mut found = Vec::new();
     let mut cursor = None;
@@ -145,7 +145,10 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
     assert_eq!((thread.history.newest_index(), thread.history.gaps(1)), (400, vec![(121, 400)]));
     assert_eq!(
-        (thread.handle.wait_until_durable(400).unwrap(), thread.history.first_contiguous_index()),
+        (
+            thread.handle.wait_until_durable(400).unwrap(),
+            thread.history.contiguous_tail_start_index()
+        ),
         (400, 401)
     );
     thread.stop().unwrap();
@@ -160,7 +163,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     assert_eq!(thread.handle.next_missing_range().unwrap(), Some((421, 600)), "the newest first");
     assert_eq!(thread.history.gaps(1), [(121, 389), (421, 600)], "what was collected is kept");
     assert_eq!(
-        (thread.history.first_contiguous_index(), thread.history.oldest_index()),
+        (thread.history.contiguous_tail_start_index(), thread.history.oldest_index()),
         (601, Some(1))
     );
     assert!(thread.history.job_record("11.500").unwrap().is_none());
@@ -296,7 +299,7 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     thread.handle.set_retention_floor(255);
     assert_eq!(thread.handle.next_missing_range().unwrap(), None);
     assert_eq!(
-        (thread.history.first_contiguous_index(), thread.history.missing_record_count()),
+        (thread.history.contiguous_tail_start_index(), thread.history.missing_record_count()),
         (255, 0)
     );
     assert!(thread.history.record(270).unwrap().is_none());

@@ -65,7 +65,7 @@ fn count_segments_below(thread: &RunningHistoryStore, index: u64) -> u64 {
 
 fn prune(thread: &RunningHistoryStore, index: u64) {
     thread.handle.prune_read_jobs_below(index);
-    thread.handle.allow_pruning_to(800);
+    thread.handle.allow_read_job_pruning_up_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("all due segments are pruned", || {
         !segments()
@@ -133,7 +133,7 @@ fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
     let draft = segment_files(&folder, "seg")[0].with_extension("seg.tmp");
     std::fs::create_dir(&draft).unwrap();
     thread.handle.prune_read_jobs_below(601);
-    thread.handle.allow_pruning_to(800);
+    thread.handle.allow_read_job_pruning_up_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("the other segments are pruned", || {
         segments()
@@ -153,7 +153,7 @@ fn unreleased_records_are_not_pruned() {
     let (folder, _) = sealed_history(800);
     let thread = spawn(&folder);
     thread.handle.prune_read_jobs_below(801);
-    thread.handle.allow_pruning_to(300);
+    thread.handle.allow_read_job_pruning_up_to(300);
     let done = count_segments_below(&thread, 301);
     eventually("the released segments are pruned", || {
         thread.handle.metrics().pruned.load(Relaxed) >= done

@@ -12,8 +12,8 @@ fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
     let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
     let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
     assert_eq!(bytes, on_disk);
-    assert_eq!(thread.history.floor_for_size_limit(bytes), None);
-    let (floor, previous) = thread.history.floor_for_size_limit(bytes / 2).unwrap();
+    assert_eq!(thread.history.retention_floor_for_size_limit(bytes), None);
+    let (floor, previous) = thread.history.retention_floor_for_size_limit(bytes / 2).unwrap();
     assert!((200..700).contains(&floor), "{floor}");
     let link = &records[floor as usize - 1].link;
     assert_eq!(tiebeam_proto::chain::to_text(&previous), link.previous);

@@ -5,7 +5,7 @@ use super::*;
 impl HistoryWriter {
     /// Joins a finished background task and starts the next one. Sealing a full segment takes
     /// priority over pruning a sealed one.
-    pub(super) fn poll_seal_prune_task(&mut self) {
+    pub(super) fn poll_segment_background_task(&mut self) {
         if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
             self.finish_segment_task(sealing.join());
         }
@@ -97,7 +97,7 @@ impl HistoryWriter {
 
     /// Removes the segments that end before record `drop_below`. Does nothing while the sealing
     /// thread is running.
-    pub(super) fn drop_segments(&mut self) -> Result<(), HistoryError> {
+    pub(super) fn drop_segments_if_requested(&mut self) -> Result<(), HistoryError> {
         if self.drop_below > 0 && self.sealing.is_none() {
             let dropped = self.segments.delete_segments_below(self.drop_below)?;
             self.shared.metrics.dropped.fetch_add(dropped, Relaxed);

@@ -1,4 +1,4 @@
-//! A fake world for job tests, with scripted command results and an in-memory history.
+//! A fake environment for job tests, with scripted command results and an in-memory history.
 
 use crate::CommandRequest;
 use crate::environment_traits::stub;
@@ -36,7 +36,7 @@ use tiebeam_proto::timeline::Seen;
 type StoredRevision = (Option<Arc<JobRecord>>, ConfigTree);
 
 #[derive(Default)]
-pub(super) struct FakeWorld {
+pub(super) struct FakeJobEnvironment {
     /// Scripted command results by key. All other commands succeed.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// Requested commands, in order.
@@ -78,7 +78,7 @@ pub(super) fn sha256_hex(text: &str) -> String {
     Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl FakeWorld {
+impl FakeJobEnvironment {
     pub fn script(&self, key: &str, end: Result<CommandRecord, JobError>) {
         self.script.lock().unwrap().insert(key.to_owned(), end);
     }
@@ -101,7 +101,7 @@ fn success_record(request: &CommandRequest) -> CommandRecord {
     super::cluster::command_record(&request.key, request.node, "ok", output)
 }
 
-impl HistoryReader for FakeWorld {
+impl HistoryReader for FakeJobEnvironment {
     fn scan_records(
         &self,
         _: &HistoryRecordQuery,
@@ -137,7 +137,7 @@ impl HistoryReader for FakeWorld {
     }
 }
 
-impl stub::StubWorld for FakeWorld {
+impl stub::StubJobEnvironment for FakeJobEnvironment {
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -172,7 +172,7 @@ impl stub::StubWorld for FakeWorld {
         Box::pin(ready(end))
     }
 
-    fn find_unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
         let known = self.requests.lock().unwrap();
         known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
@@ -211,7 +211,7 @@ impl stub::StubWorld for FakeWorld {
     }
 }
 
-impl stub::StubClock for FakeWorld {
+impl stub::StubClock for FakeJobEnvironment {
     fn now(&self) -> Time {
         Time(1_800_000_000_000_000)
     }
@@ -236,7 +236,7 @@ impl stub::StubClock for FakeWorld {
     }
 }
 
-impl stub::StubSecrets for FakeWorld {
+impl stub::StubSecrets for FakeJobEnvironment {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         Box::pin(ready(Ok(format!("$argon2id${}", sha256_hex(&password)))))
     }
@@ -277,7 +277,7 @@ impl stub::StubSecrets for FakeWorld {
     }
 }
 
-impl stub::StubHistory for FakeWorld {
+impl stub::StubHistory for FakeJobEnvironment {
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         let history = self.history.lock().unwrap();
         Ok(history.get(&revision).and_then(|(record, _)| record.clone()))
@@ -306,7 +306,7 @@ impl stub::StubHistory for FakeWorld {
     }
 }
 
-impl stub::StubCluster for FakeWorld {
+impl stub::StubCluster for FakeJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         (self.master.load(Relaxed).max(11), 7)
     }
@@ -354,7 +354,7 @@ impl stub::StubCluster for FakeWorld {
     }
 }
 
-impl stub::StubDevices for FakeWorld {
+impl stub::StubDevices for FakeJobEnvironment {
     fn send_probe_request(
         &self,
         _: u32,
