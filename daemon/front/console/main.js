@@ -23,6 +23,9 @@ import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
 import { refreshUnconfirmed, watchUnconfirmed } from "./view/unconfirmed.js";
 
+// Browsers resolve a relative icon again after each `pushState`, against the new page's path.
+document.querySelector("link[rel=icon]")?.setAttribute("href", `${ROOT}files/icon.svg`);
+
 /** @import { Page, Route } from "./address.js" */
 
 /** @type {Map<string, (route: Route) => Page>} */

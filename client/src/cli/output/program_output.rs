@@ -80,7 +80,7 @@ mod tests {
     fn each_output_stands_as_text_below_its_node() {
         let output = json!({
             "11": {"result": "ok", "status": 0, "output": "10 %\r\x1b[32mdone\x1b[0m\r\n"},
-            "12": {"result": "failed", "status": 3, "output": "one\ntwo"},
+            "12": {"result": "failed", "status": 3, "output": "one\ntwo\r\x1b[0m"},
             "13": {"result": "not_run"},
         });
         let nodes = json!({"11": {"name": "anna"}});
