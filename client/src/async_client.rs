@@ -9,7 +9,7 @@ use crate::event_stream::{EventFilter, EventStream};
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::request_id;
-use crate::rpc_caller::{ClientCredentials, RetryingRpcSender, RpcCall};
+use crate::rpc_caller::{ClientCredentials, OutgoingRpcCall, RetryingRpcSender};
 use crate::secret::Secret;
 use crate::start_options::StartOptions;
 use base64::Engine;
@@ -96,7 +96,7 @@ impl Client {
     ) -> Result<Value, Error> {
         let waits = Duration::ZERO;
         self.caller
-            .call(&RpcCall { method, params, repeatable, login: true, server_wait: waits })
+            .call(&OutgoingRpcCall { method, params, repeatable, login: true, server_wait: waits })
             .await
     }
 
@@ -126,7 +126,7 @@ impl Client {
         waits: Duration,
     ) -> Result<Value, Error> {
         self.caller
-            .call(&RpcCall { method, params, repeatable, login: true, server_wait: waits })
+            .call(&OutgoingRpcCall { method, params, repeatable, login: true, server_wait: waits })
             .await
     }
 
@@ -420,7 +420,7 @@ impl Client {
             Some(time) => json!([user, password.expose(), time.as_secs()]),
         };
         let waits = Duration::ZERO;
-        let call = RpcCall {
+        let call = OutgoingRpcCall {
             method: "user_login",
             params,
             repeatable: true,

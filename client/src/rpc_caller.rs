@@ -70,7 +70,7 @@ impl Default for CallTimeouts {
 }
 
 /// An RPC call and the options for delivering it.
-pub(crate) struct RpcCall<'a> {
+pub(crate) struct OutgoingRpcCall<'a> {
     pub(crate) method: &'a str,
     pub(crate) params: Value,
     /// Whether the call is idempotent.
@@ -81,7 +81,7 @@ pub(crate) struct RpcCall<'a> {
     pub(crate) server_wait: Duration,
 }
 
-impl RpcCall<'_> {
+impl OutgoingRpcCall<'_> {
     /// The idempotency key, if this call starts a job.
     fn request_id(&self) -> Option<&str> {
         self.params[1]["request_id"].as_str()
@@ -137,7 +137,7 @@ impl RetryingRpcSender {
     }
 
     /// Makes one call and returns its `result`.
-    pub(crate) async fn call(&self, call: &RpcCall<'_>) -> Result<Value, Error> {
+    pub(crate) async fn call(&self, call: &OutgoingRpcCall<'_>) -> Result<Value, Error> {
         let value = self.send_with_retries(call, request_body(call.method, &call.params)).await?;
         // Skip discovery after a logout. The token is revoked, so the request would count as a
         // failed login.
@@ -151,7 +151,7 @@ impl RetryingRpcSender {
     /// nodes are lost. The read leaves no record, and a failure is ignored.
     async fn discover_nodes(&self) {
         let Some(master) = self.roster.last_known_master() else { return };
-        let call = RpcCall {
+        let call = OutgoingRpcCall {
             method: "job_exec",
             params: json!(["node_list", {"volatile": true}]),
             repeatable: true,
@@ -179,7 +179,7 @@ impl RetryingRpcSender {
                 .enumerate()
                 .map(|(id, (method, params))| build_json_rpc_request(method, params, id))
                 .collect();
-            let call = RpcCall {
+            let call = OutgoingRpcCall {
                 method: BATCH,
                 params: Value::Null,
                 repeatable: true,
@@ -233,7 +233,11 @@ impl RetryingRpcSender {
         }
     }
 
-    async fn send_with_retries(&self, call: &RpcCall<'_>, body: Vec<u8>) -> Result<Value, Error> {
+    async fn send_with_retries(
+        &self,
+        call: &OutgoingRpcCall<'_>,
+        body: Vec<u8>,
+    ) -> Result<Value, Error> {
         // The retry time counts from the first failure, because the call may have blocked on the
         // master for a long time before it.
         let mut failing_since: Option<Instant> = None;
@@ -289,7 +293,7 @@ impl RetryingRpcSender {
     async fn send_with_redirects(
         &self,
         first: NodeAddress,
-        call: &RpcCall<'_>,
+        call: &OutgoingRpcCall<'_>,
         body: &[u8],
     ) -> Result<Value, CallRetryAction> {
         let mut address = first;
@@ -357,7 +361,7 @@ fn request_body(method: &str, params: &Value) -> Vec<u8> {
 fn classify_attempt(
     sent: Result<BufferedHttpResponse, HttpSendFailure>,
     address: &NodeAddress,
-    call: &RpcCall<'_>,
+    call: &OutgoingRpcCall<'_>,
 ) -> Result<Value, CallRetryAction> {
     let name = || address.to_string();
     let answer = match sent {
@@ -428,7 +432,7 @@ fn proves_job_never_started(error: &Error) -> bool {
 }
 
 /// Whether the call should be retried after this error response.
-fn is_transient_error(error: &Error, call: &RpcCall<'_>) -> bool {
+fn is_transient_error(error: &Error, call: &OutgoingRpcCall<'_>) -> bool {
     match error {
         Error::Rpc(error) => match error.code {
             ErrorCode::NoMaster => true,
@@ -439,7 +443,11 @@ fn is_transient_error(error: &Error, call: &RpcCall<'_>) -> bool {
     }
 }
 
-fn parse_response(body: &[u8], call: &RpcCall<'_>, address: &NodeAddress) -> Result<Value, Error> {
+fn parse_response(
+    body: &[u8],
+    call: &OutgoingRpcCall<'_>,
+    address: &NodeAddress,
+) -> Result<Value, Error> {
     let answer: Value = serde_json::from_slice(body).map_err(|error| Error::Answer {
         address: address.to_string(),
         method: call.method.to_owned(),
@@ -486,8 +494,8 @@ pub(crate) fn body_excerpt(body: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn call(repeatable: bool) -> RpcCall<'static> {
-        RpcCall {
+    fn call(repeatable: bool) -> OutgoingRpcCall<'static> {
+        OutgoingRpcCall {
             method: "job_start",
             params: Value::Null,
             repeatable,

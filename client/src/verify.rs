@@ -15,7 +15,7 @@
 
 mod hash_chain_segments;
 
-use hash_chain_segments::{HashChainSegmentCollector, MergedHashChain};
+use hash_chain_segments::{HashChainSegmentCollector, HistoryHashChainVerification};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -91,7 +91,7 @@ pub struct FolderReport {
 }
 
 /// A job file whose record matches the chain hash stored in the same file.
-struct HashVerifiedJobFile {
+struct HashVerifiedJobYamlFile {
     path: PathBuf,
     job: String,
     hashes: (Hash, Hash),
@@ -115,7 +115,7 @@ struct JobFileAddendum {
 struct JobFileFolderVerifier {
     report: FolderReport,
     /// The valid job files, by record index.
-    files: BTreeMap<u64, HashVerifiedJobFile>,
+    files: BTreeMap<u64, HashVerifiedJobYamlFile>,
     /// Records whose file exists but does not match its hash.
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
@@ -255,7 +255,7 @@ impl JobFileFolderVerifier {
         }
         let hash = |text| chain::from_text(text).unwrap_or(chain::GENESIS);
         let job = stem.to_owned();
-        let file = HashVerifiedJobFile {
+        let file = HashVerifiedJobYamlFile {
             path: path.to_owned(),
             job,
             hashes: (hash(&link.previous), hash(&link.this)),
@@ -406,7 +406,7 @@ impl JobFileFolderVerifier {
 
     /// Checks that the lines of all daily `chain.jsonl` files form one unbroken hash chain.
     fn check_chain_continuity(&mut self) {
-        let MergedHashChain { from, to, head, findings } =
+        let HistoryHashChainVerification { from, to, head, findings } =
             std::mem::take(&mut self.chain).merge_and_verify_segments();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
         for (index, path, line, what) in findings {

@@ -83,9 +83,9 @@ enum DaemonSubcommand {
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::DataDirCheckArguments),
     /// Back up the state and history of a running or stopped node to one file
-    Backup(offline_commands::BackupArguments),
+    Backup(offline_commands::NodeBackupArgs),
     /// Create a new one-node cluster from a backup; other nodes join it afterwards
-    Restore(offline_commands::RestoreArguments),
+    Restore(offline_commands::ClusterRestoreArgs),
     /// Recover a cluster that cannot recover by itself; the node must be stopped
     Recover(offline_commands::RecoverArguments),
     /// Print a completion script for a shell

@@ -18,7 +18,7 @@ const WARNINGS_MAX: usize = 20;
 /// The result of a parsing step. The error message includes the line number.
 pub type InventoryParseResult<T = ()> = Result<T, String>;
 
-pub struct InventoryBuilder {
+pub struct ImportedDeviceListBuilder {
     inventory: ParsedDeviceInventory,
     /// The line that is being read, from 1.
     pub line: usize,
@@ -28,8 +28,8 @@ pub struct InventoryBuilder {
     bytes: usize,
 }
 
-impl InventoryBuilder {
-    pub fn new(format: InventoryFormat) -> InventoryBuilder {
+impl ImportedDeviceListBuilder {
+    pub fn new(format: InventoryFormat) -> ImportedDeviceListBuilder {
         let devices = BTreeMap::new();
         let inventory = ParsedDeviceInventory {
             format,
@@ -37,7 +37,13 @@ impl InventoryBuilder {
             lines: DeviceLineNumbers::default(),
             warnings: Vec::new(),
         };
-        InventoryBuilder { inventory, line: 1, warnings: BTreeMap::new(), mentions: 0, bytes: 0 }
+        ImportedDeviceListBuilder {
+            inventory,
+            line: 1,
+            warnings: BTreeMap::new(),
+            mentions: 0,
+            bytes: 0,
+        }
     }
 
     /// An error at the current line.

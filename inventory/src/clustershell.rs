@@ -1,7 +1,7 @@
 //! ClusterShell's groups: `compute: n[1-9]` in a flat file, or the same below the name of a source
 //! in YAML. A group may be made of others (`@compute`), with the operators `,`, `!`, `&` and `^`.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use crate::{device_fields, name_validation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -57,7 +57,10 @@ fn node_set_expression(node: &Node) -> Option<String> {
     }
 }
 
-pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn parse_groups_file(
+    text: &str,
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let mut groups = ClusterShellGroupResolver::default();
     let mut lines = text.lines().enumerate();
     let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
@@ -85,7 +88,11 @@ pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> Inventor
 }
 
 impl ClusterShellGroupResolver {
-    fn read_yaml(&mut self, text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    fn read_yaml(
+        &mut self,
+        text: &str,
+        builder: &mut ImportedDeviceListBuilder,
+    ) -> InventoryParseResult {
         let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
         let document = yaml::read(text).map_err(|error| error.to_string())?;
         let Some(Node { content: Content::Map(sources), .. }) = document else {
@@ -111,7 +118,7 @@ impl ClusterShellGroupResolver {
         &mut self,
         key: &ClusterShellGroupKey,
         depth: usize,
-        builder: &mut InventoryBuilder,
+        builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult<ClusterShellGroupMembers> {
         if let Some(members) = self.resolved.get(key) {
             return Ok(members.clone());

@@ -1,6 +1,6 @@
 //! Maps common spellings of column headers and variable names to device fields.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::{Value, json};
 
 /// Headers of the device name column, in order of preference.
@@ -131,7 +131,7 @@ impl ColumnTargetDeviceField {
         &self,
         device: &str,
         value: &str,
-        builder: &mut InventoryBuilder,
+        builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult {
         let words = || value.split([',', ';', ' ', '\n']).filter(|word| !word.is_empty());
         match self {

@@ -1,7 +1,7 @@
 //! Parses a CSV inventory as spreadsheets export it. The separator is detected from the header row.
 //! Rows above the header are treated as titles and skipped.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use crate::column_mapping::{self, ColumnTargetDeviceField};
 use csv::{ReaderBuilder, StringRecord};
 use std::net::IpAddr;
@@ -88,7 +88,7 @@ impl CsvHeader {
     /// The field of each column. It is `None` for the name column and for columns without a header.
     fn column_fields(
         &self,
-        builder: &InventoryBuilder,
+        builder: &ImportedDeviceListBuilder,
     ) -> InventoryParseResult<Vec<Option<ColumnTargetDeviceField>>> {
         let mut fields: Vec<Option<ColumnTargetDeviceField>> = Vec::new();
         for (at, cell) in self.cells.iter().enumerate() {
@@ -118,7 +118,10 @@ fn row_start_line(text: &str, record: &StringRecord) -> usize {
     position.line() as usize + rest.len() - rest.trim_start_matches('\n').len()
 }
 
-pub fn parse_csv_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn parse_csv_inventory(
+    text: &str,
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let form = "a table needs a header row with the column `name` or `hostname`, such as \
                 name,address,bmc,rack";
     let header = CsvHeader::find(text).ok_or_else(|| builder.error_at_line(form))?;
@@ -140,7 +143,7 @@ fn read_row(
     cells: &[&str],
     header: &CsvHeader,
     fields: &[Option<ColumnTargetDeviceField>],
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     if cells.iter().skip(fields.len()).any(|cell| !cell.is_empty()) {
         let why = "the row has more cells than the header; quote a cell that holds the separator";

@@ -1,7 +1,7 @@
 //! Defines a device's fields and which of them are strings, merges sets of fields, and reads the
 //! `yaml` format, which lists the fields explicitly.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, Content};
 
@@ -59,7 +59,7 @@ pub const STRING_FIELDS: [&str; 20] = [
 
 pub(crate) fn parse_yaml_inventory(
     text: &str,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     let Some(document) = yaml::read(text).map_err(|error| error.to_string())? else {
         return Ok(());

@@ -1,6 +1,6 @@
 //! The formats with one plain line for each host or range: genders, pdsh and `/etc/hosts`.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,8 +30,8 @@ pub fn is_stock_hosts_file_name(name: &str) -> bool {
 /// Calls `read_line` with the words of each non-empty line.
 pub fn for_each_line(
     text: &str,
-    builder: &mut InventoryBuilder,
-    mut read_line: impl FnMut(&[&str], &mut InventoryBuilder) -> InventoryParseResult,
+    builder: &mut ImportedDeviceListBuilder,
+    mut read_line: impl FnMut(&[&str], &mut ImportedDeviceListBuilder) -> InventoryParseResult,
 ) -> InventoryParseResult {
     for (at, line) in text.lines().enumerate() {
         builder.line = at + 1;
@@ -47,7 +47,10 @@ pub fn for_each_line(
     Ok(())
 }
 
-pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn read_genders_line(
+    words: &[&str],
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let (list, attributes) = match words {
         [list] => (list, ""),
         [list, attributes] => (list, *attributes),
@@ -81,7 +84,10 @@ pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> Inve
     Ok(())
 }
 
-pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn read_pdsh_line(
+    words: &[&str],
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     for name in builder.expand_host_list(&words.join(","))? {
         builder.get_or_add_device(&name)?;
     }
@@ -92,7 +98,10 @@ pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> Invento
 type DeviceByHostName = BTreeMap<String, (String, IpAddr)>;
 
 /// Reads a hosts file. If a name appears on several lines, the first line wins, as in the resolver.
-pub fn parse_hosts_file(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn parse_hosts_file(
+    text: &str,
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let mut owners = DeviceByHostName::new();
     for_each_line(text, builder, |words, builder| {
         if words[1..].iter().any(|name| is_stock_hosts_file_name(name)) {
@@ -109,7 +118,7 @@ fn add_host(
     (address, ip): (&str, IpAddr),
     names: &[&str],
     owners: &mut DeviceByHostName,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     let owner_of = |name: &&str| owners.get(&name.to_ascii_lowercase());
     let at_same_address = || names.iter().filter_map(owner_of).find(|(_, known)| *known == ip);

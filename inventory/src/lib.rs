@@ -21,7 +21,7 @@ mod tests;
 
 pub use column_mapping::may_hold_secret;
 
-use builder::InventoryBuilder;
+use builder::ImportedDeviceListBuilder;
 use format_detection::DetectedInventoryFormat;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -175,7 +175,7 @@ pub fn parse_inventory(
 }
 
 fn parse_as_format(format: InventoryFormat, text: &str) -> Result<ParsedDeviceInventory, RpcError> {
-    let mut builder = InventoryBuilder::new(format);
+    let mut builder = ImportedDeviceListBuilder::new(format);
     let read = match format {
         InventoryFormat::Ansible => ansible::parse_ansible_inventory(text, &mut builder),
         InventoryFormat::ClusterShell => clustershell::parse_groups_file(text, &mut builder),

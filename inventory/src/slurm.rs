@@ -1,6 +1,6 @@
 //! `slurm.conf`: its nodes with their addresses. Features, node sets and partitions become groups.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -25,7 +25,10 @@ pub fn is_slurm_line(line: &str) -> bool {
     key.is_some_and(|key| ["nodename", "partitionname", "clustername"].contains(&key.trim_end()))
 }
 
-pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn parse_slurm_conf(
+    text: &str,
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let mut reader = SlurmConfReader::default();
     let mut joined = String::new();
     for (at, line) in text.lines().enumerate() {
@@ -47,7 +50,11 @@ pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> Inventory
 }
 
 impl SlurmConfReader {
-    fn read_line(&mut self, line: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    fn read_line(
+        &mut self,
+        line: &str,
+        builder: &mut ImportedDeviceListBuilder,
+    ) -> InventoryParseResult {
         let first = line.trim_start().split(['=', ' ', '\t']).next().unwrap_or_default();
         let first = first.to_ascii_lowercase();
         if first == "include" {
@@ -83,7 +90,7 @@ impl SlurmConfReader {
         &mut self,
         list: &str,
         pairs: &SlurmKeyValuePairs,
-        builder: &mut InventoryBuilder,
+        builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult {
         if pairs.get("state").is_some_and(|state| state.eq_ignore_ascii_case("future")) {
             builder.warn(format!("{list:.63} is left out: its State is FUTURE"));
@@ -113,7 +120,7 @@ impl SlurmConfReader {
         Ok(())
     }
 
-    fn add_groups(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    fn add_groups(&self, builder: &mut ImportedDeviceListBuilder) -> InventoryParseResult {
         let known: std::collections::BTreeSet<&String> = self.nodes.iter().collect();
         let mut sets = BTreeMap::<&str, Vec<String>>::new();
         for (line, group, pairs) in self.sets.iter().chain(&self.partitions) {

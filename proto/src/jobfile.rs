@@ -46,7 +46,7 @@ pub enum JobFileError {
 /// The section of a record that is being written as YAML. The section determines the order of keys,
 /// and whether timestamps may be written without quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JobFileSectionKind {
+enum JobRecordYamlSection {
     Top,
     Request,
     Tls,
@@ -63,24 +63,23 @@ enum JobFileSectionKind {
     Foreign,
 }
 
-impl JobFileSectionKind {
-    fn section_for_key(self, key: &str) -> JobFileSectionKind {
+impl JobRecordYamlSection {
+    fn section_for_key(self, key: &str) -> JobRecordYamlSection {
         match (self, key) {
-            (JobFileSectionKind::Top, "request") => JobFileSectionKind::Request,
-            (JobFileSectionKind::Top, "scheduling") => JobFileSectionKind::Scheduling,
-            (JobFileSectionKind::Top, "stages") => JobFileSectionKind::Stages,
-            (JobFileSectionKind::Top, "commands") | (JobFileSectionKind::Addenda, "command") => {
-                JobFileSectionKind::Commands
-            }
-            (JobFileSectionKind::Top, "result") => JobFileSectionKind::Result,
-            (JobFileSectionKind::Top, "change") => JobFileSectionKind::Change,
-            (JobFileSectionKind::Top, "nodes") => JobFileSectionKind::Nodes,
-            (JobFileSectionKind::Top, "parameters")
-            | (JobFileSectionKind::Request, "headers")
-            | (JobFileSectionKind::Result, _)
-            | (JobFileSectionKind::Change, "old" | "value")
-            | (JobFileSectionKind::Foreign, _) => JobFileSectionKind::Foreign,
-            (JobFileSectionKind::Request, "tls") => JobFileSectionKind::Tls,
+            (JobRecordYamlSection::Top, "request") => JobRecordYamlSection::Request,
+            (JobRecordYamlSection::Top, "scheduling") => JobRecordYamlSection::Scheduling,
+            (JobRecordYamlSection::Top, "stages") => JobRecordYamlSection::Stages,
+            (JobRecordYamlSection::Top, "commands")
+            | (JobRecordYamlSection::Addenda, "command") => JobRecordYamlSection::Commands,
+            (JobRecordYamlSection::Top, "result") => JobRecordYamlSection::Result,
+            (JobRecordYamlSection::Top, "change") => JobRecordYamlSection::Change,
+            (JobRecordYamlSection::Top, "nodes") => JobRecordYamlSection::Nodes,
+            (JobRecordYamlSection::Top, "parameters")
+            | (JobRecordYamlSection::Request, "headers")
+            | (JobRecordYamlSection::Result, _)
+            | (JobRecordYamlSection::Change, "old" | "value")
+            | (JobRecordYamlSection::Foreign, _) => JobRecordYamlSection::Foreign,
+            (JobRecordYamlSection::Request, "tls") => JobRecordYamlSection::Tls,
             (part, _) => part,
         }
     }
@@ -88,7 +87,7 @@ impl JobFileSectionKind {
     /// The keys that are written first, in this order. All other keys follow in byte order.
     const fn key_order(self) -> &'static [&'static str] {
         match self {
-            JobFileSectionKind::Top => &[
+            JobRecordYamlSection::Top => &[
                 "format",
                 "job",
                 "audit",
@@ -107,25 +106,25 @@ impl JobFileSectionKind {
                 "change",
                 "nodes",
             ],
-            JobFileSectionKind::Request => {
+            JobRecordYamlSection::Request => {
                 &["protocol", "path", "peer", "tls", "user_agent", "headers", "request_id", "bytes"]
             }
-            JobFileSectionKind::Tls => &["version", "cipher", "client_certificate"],
-            JobFileSectionKind::Scheduling => {
+            JobRecordYamlSection::Tls => &["version", "cipher", "client_certificate"],
+            JobRecordYamlSection::Scheduling => {
                 &["master", "term", "locks", "base_revision", "waited_us"]
             }
-            JobFileSectionKind::Stages => {
+            JobRecordYamlSection::Stages => {
                 &["submitted", "scheduled", "executed", "finished", "committed"]
             }
-            JobFileSectionKind::Commands => {
+            JobRecordYamlSection::Commands => {
                 &["name", "node", "started", "ended", "result", "status", "evidence", "output"]
             }
-            JobFileSectionKind::Result => &["result_code", "result_desc", "result_revision"],
-            JobFileSectionKind::Change => &["op", "path", "old", "value"],
-            JobFileSectionKind::Nodes => &["applied", "pending"],
-            JobFileSectionKind::Chain => &["index", "previous", "this"],
-            JobFileSectionKind::Addenda => &["format", "addendum", "time", "command", "note"],
-            JobFileSectionKind::Foreign => &[],
+            JobRecordYamlSection::Result => &["result_code", "result_desc", "result_revision"],
+            JobRecordYamlSection::Change => &["op", "path", "old", "value"],
+            JobRecordYamlSection::Nodes => &["applied", "pending"],
+            JobRecordYamlSection::Chain => &["index", "previous", "this"],
+            JobRecordYamlSection::Addenda => &["format", "addendum", "time", "command", "note"],
+            JobRecordYamlSection::Foreign => &[],
         }
     }
 
@@ -142,12 +141,12 @@ impl JobFileSectionKind {
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
     let mut emitter = JobYamlEmitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
-        for (key, value) in JobFileSectionKind::Top.sorted_entries(map) {
+        for (key, value) in JobRecordYamlSection::Top.sorted_entries(map) {
             emitter.write_key_value(
                 0,
                 key,
                 value,
-                (JobFileSectionKind::Top.section_for_key(key), SECTIONS.contains(&key)),
+                (JobRecordYamlSection::Top.section_for_key(key), SECTIONS.contains(&key)),
             );
         }
     }
@@ -156,12 +155,12 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
             0,
             "addenda",
             &Value::Array(addenda.to_vec()),
-            (JobFileSectionKind::Addenda, true),
+            (JobRecordYamlSection::Addenda, true),
         );
     }
     if let Some(link) = link {
         emitter.out.push_str("chain: ");
-        emitter.write_flow_style(&chain_link_json(link), JobFileSectionKind::Chain, usize::MAX);
+        emitter.write_flow_style(&chain_link_json(link), JobRecordYamlSection::Chain, usize::MAX);
         emitter.out.push('\n');
     }
     emitter.out

@@ -17,7 +17,7 @@ use tiebeam_core::raft_proposal::{
 use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
 use tiebeam_jobs::environment_traits::DerivedSecretHashAndNonce;
 use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{ClusterAccess, HistoryAccess, SecretsAccess};
+use tiebeam_jobs::environment_traits::{ClusterAccess, CryptoOperationsForJobs, HistoryAccess};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -28,7 +28,7 @@ type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct PasswordOnlyWorld;
 
 impl stub::StubJobEnvironment for PasswordOnlyWorld {
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 

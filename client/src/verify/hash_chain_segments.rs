@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 /// Lines of one file with consecutive record indexes.
-struct HashChainSegment {
+struct ConsecutiveHashChainLines {
     path: PathBuf,
     first_line: u64,
     first: u64,
@@ -16,7 +16,7 @@ struct HashChainSegment {
 /// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
 pub(super) struct HashChainSegmentCollector {
-    runs: Vec<HashChainSegment>,
+    runs: Vec<ConsecutiveHashChainLines>,
     /// Whether the next line is in the same file as the one before it.
     same_file: bool,
 }
@@ -25,7 +25,7 @@ pub(super) struct HashChainSegmentCollector {
 pub(super) type ChainBreak = (u64, PathBuf, u64, String);
 
 /// The range, head and breaks of a hash chain, after its segments from all files were joined.
-pub(super) struct MergedHashChain {
+pub(super) struct HistoryHashChainVerification {
     /// The index of the first record, or 0 if the chain is empty.
     pub(super) from: u64,
     /// The index of the last record.
@@ -65,7 +65,7 @@ impl HashChainSegmentCollector {
         self.same_file = true;
         let path = path.to_owned();
         let first_line = line;
-        self.runs.push(HashChainSegment {
+        self.runs.push(ConsecutiveHashChainLines {
             path,
             first_line,
             first: index,
@@ -77,10 +77,10 @@ impl HashChainSegmentCollector {
     }
 
     /// Checks that the lines of all files are one chain.
-    pub(super) fn merge_and_verify_segments(mut self) -> MergedHashChain {
+    pub(super) fn merge_and_verify_segments(mut self) -> HistoryHashChainVerification {
         self.runs.sort_by_key(|run| run.first);
         let mut findings = Vec::new();
-        let mut before = None::<&HashChainSegment>;
+        let mut before = None::<&ConsecutiveHashChainLines>;
         for run in &self.runs {
             let wrong = before.map_or_else(
                 || check_genesis_link(run),
@@ -93,7 +93,7 @@ impl HashChainSegmentCollector {
                 before = Some(run);
             }
         }
-        MergedHashChain {
+        HistoryHashChainVerification {
             from: self.runs.first().map_or(0, |run| run.first),
             to: before.map_or(0, |run| run.last),
             head: before.map_or(GENESIS, |run| run.this),
@@ -102,14 +102,14 @@ impl HashChainSegmentCollector {
     }
 }
 
-fn check_genesis_link(run: &HashChainSegment) -> Option<(u64, String)> {
+fn check_genesis_link(run: &ConsecutiveHashChainLines) -> Option<(u64, String)> {
     let wrong = run.first == 1 && run.previous != GENESIS;
     wrong.then(|| (1, "record 1 does not begin a chain".to_owned()))
 }
 
 fn check_segments_connect(
-    before: &HashChainSegment,
-    run: &HashChainSegment,
+    before: &ConsecutiveHashChainLines,
+    run: &ConsecutiveHashChainLines,
 ) -> Option<(u64, String)> {
     if run.first <= before.last {
         return Some((run.first, format!("record {} has a second line", run.first)));

@@ -3,7 +3,7 @@
 //! A bucket is the configuration entry `buckets/NAME`. Its files are listed in [`State::files`],
 //! because they would not fit into the configuration. State never holds a file's bytes.
 
-use crate::config_tree::{ConfigNode, ConfigTree};
+use crate::config_tree::{ConfigTree, ConfigTreeNode};
 use crate::feature_level;
 use crate::file_digest::FileDigest;
 use crate::replicated_state::State;
@@ -41,21 +41,21 @@ pub struct FileDigestAndSize {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BucketFile {
+pub struct ReplicatedBucketFileMetadata {
     pub sha256: FileDigest,
     pub bytes: u64,
     /// The id of the job that put the file.
     pub job: Arc<str>,
 }
 
-impl BucketFile {
+impl ReplicatedBucketFileMetadata {
     pub fn content(&self) -> FileDigestAndSize {
         FileDigestAndSize { sha256: self.sha256, bytes: self.bytes }
     }
 }
 
 /// The files of all buckets, by `BUCKET/PATH`.
-pub type BucketFiles = OrdMap<Arc<str>, BucketFile>;
+pub type BucketFiles = OrdMap<Arc<str>, ReplicatedBucketFileMetadata>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -66,7 +66,7 @@ pub enum BucketFileChange {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BucketUploadError {
+pub enum BucketFileValidationError {
     #[error("{0}")]
     InvalidPath(&'static str),
     #[error("there is no bucket {0}; bucket_add creates one")]
@@ -130,7 +130,7 @@ pub fn files_with_prefix<'a>(
     files: &'a BucketFiles,
     prefix: &'a str,
     after: Option<&str>,
-) -> impl Iterator<Item = (&'a Arc<str>, &'a BucketFile)> + use<'a> {
+) -> impl Iterator<Item = (&'a Arc<str>, &'a ReplicatedBucketFileMetadata)> + use<'a> {
     let start: Bound<Arc<str>> = match after.filter(|after| *after >= prefix) {
         Some(after) => Bound::Excluded(after.into()),
         None => Bound::Included(prefix.into()),
@@ -149,7 +149,7 @@ pub fn changed_paths(old: &BucketFiles, new: &BucketFiles) -> Vec<Arc<str>> {
 
 /// The name and entry of each bucket in the configuration. The built-in bucket for plug-ins is not
 /// included.
-pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<ConfigNode>)> {
+pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<ConfigTreeNode>)> {
     let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
     let entries = section.into_iter().flat_map(|section| section.iter());
     entries.map(|(name, entry)| (name.clone(), entry.clone())).collect()
@@ -181,14 +181,18 @@ impl State {
     ///
     /// # Errors
     /// The first rule that forbids it.
-    pub fn check_bucket_upload(&self, path: &str, bytes: u64) -> Result<(), BucketUploadError> {
-        check_file_path(path).map_err(BucketUploadError::InvalidPath)?;
+    pub fn check_bucket_upload(
+        &self,
+        path: &str,
+        bytes: u64,
+    ) -> Result<(), BucketFileValidationError> {
+        check_file_path(path).map_err(BucketFileValidationError::InvalidPath)?;
         let bucket = bucket_of(path);
         if !self.has_bucket(bucket) {
-            return Err(BucketUploadError::NoBucket(bucket.to_owned()));
+            return Err(BucketFileValidationError::NoBucket(bucket.to_owned()));
         }
         if bytes > FILE_BYTES_MAX {
-            return Err(BucketUploadError::TooLarge);
+            return Err(BucketFileValidationError::TooLarge);
         }
         if self.files.contains_key(path) {
             return Ok(());
@@ -198,9 +202,9 @@ impl State {
         let as_folder = format!("{path}/");
         if let Some((other, _)) = above.or(files_with_prefix(&self.files, &as_folder, None).next())
         {
-            return Err(BucketUploadError::InTheWay(other.clone()));
+            return Err(BucketFileValidationError::InTheWay(other.clone()));
         }
-        (self.files.len() < FILES_MAX).then_some(()).ok_or(BucketUploadError::TooManyFiles)
+        (self.files.len() < FILES_MAX).then_some(()).ok_or(BucketFileValidationError::TooManyFiles)
     }
 
     /// Checks that the new configuration removes no bucket that still has files after `change`.
@@ -228,7 +232,11 @@ impl State {
     pub(crate) fn apply_bucket_file_change(&mut self, change: &BucketFileChange, job: &Arc<str>) {
         match change {
             BucketFileChange::Put { path, content: FileDigestAndSize { sha256, bytes } } => {
-                let file = BucketFile { sha256: *sha256, bytes: *bytes, job: job.clone() };
+                let file = ReplicatedBucketFileMetadata {
+                    sha256: *sha256,
+                    bytes: *bytes,
+                    job: job.clone(),
+                };
                 self.files.insert(path.as_str().into(), file);
             }
             BucketFileChange::Delete { path } => drop(self.files.remove(path.as_str())),
@@ -272,14 +280,14 @@ mod tests {
         let mut state = State { feature_level: feature_level::FILES, ..State::default() };
         put(&mut state, "plugins/a/b");
         put(&mut state, "plugins/a.txt");
-        let in_the_way = Err(BucketUploadError::InTheWay("plugins/a/b".into()));
+        let in_the_way = Err(BucketFileValidationError::InTheWay("plugins/a/b".into()));
         assert_eq!(state.check_bucket_upload("plugins/a", 0), in_the_way);
         assert_eq!(state.check_bucket_upload("plugins/a/b/c", 0), in_the_way);
         for path in ["plugins/a/b", "plugins/a/bc", "plugins/ab"] {
             assert_eq!(state.check_bucket_upload(path, FILE_BYTES_MAX), Ok(()), "{path}");
         }
         let too_large = state.check_bucket_upload("plugins/c", FILE_BYTES_MAX + 1);
-        assert_eq!(too_large, Err(BucketUploadError::TooLarge));
+        assert_eq!(too_large, Err(BucketFileValidationError::TooLarge));
     }
 
     #[test]
@@ -288,7 +296,7 @@ mod tests {
         (0..FILES_MAX).for_each(|number| put(&mut state, &format!("plugins/{number}")));
         assert_eq!(
             state.check_bucket_upload("plugins/new", 0),
-            Err(BucketUploadError::TooManyFiles)
+            Err(BucketFileValidationError::TooManyFiles)
         );
         assert_eq!(state.check_bucket_upload("plugins/7", 0), Ok(()));
     }

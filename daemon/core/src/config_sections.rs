@@ -7,7 +7,7 @@ use crate::feature_level;
 
 /// A top-level key of the configuration tree.
 #[derive(Debug)]
-pub struct ConfigSectionSpec {
+pub struct ConfigTreeTopLevelKeySpec {
     /// The key.
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
@@ -41,13 +41,13 @@ const fn define_section(
     since_level: u32,
     jobs: &'static str,
     rollback: ConfigRollbackRule,
-) -> ConfigSectionSpec {
-    ConfigSectionSpec { name, since_level, changed_by: Some(jobs), rollback }
+) -> ConfigTreeTopLevelKeySpec {
+    ConfigTreeTopLevelKeySpec { name, since_level, changed_by: Some(jobs), rollback }
 }
 
 /// All configuration sections. A rollback restores them in this order, so a schema is restored
 /// before the values that it covers.
-pub static SECTIONS: &[ConfigSectionSpec] = &[
+pub static SECTIONS: &[ConfigTreeTopLevelKeySpec] = &[
     define_section(
         "settings",
         0,
@@ -84,7 +84,7 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         "config_set",
         ConfigRollbackRule::With(&["config_set", "config_delete"]),
     ),
-    ConfigSectionSpec {
+    ConfigTreeTopLevelKeySpec {
         name: "cluster",
         since_level: 0,
         changed_by: None,
@@ -154,7 +154,7 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
 ];
 
 /// The section with this name, at any feature level.
-pub fn find_section(name: &str) -> Option<&'static ConfigSectionSpec> {
+pub fn find_section(name: &str) -> Option<&'static ConfigTreeTopLevelKeySpec> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 

@@ -42,7 +42,7 @@ pub type ConfigMapKey = Arc<str>;
 
 /// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
 #[derive(Clone, Debug)]
-pub enum ConfigNode {
+pub enum ConfigTreeNode {
     Map(ConfigMapNode),
     /// Any value other than a map.
     Leaf(ConfigLeaf),
@@ -71,13 +71,13 @@ pub struct ConfigMapNode {
 
 #[derive(Clone, Debug, PartialEq)]
 enum ConfigMapChildren {
-    Narrow(OrdMap<ConfigMapKey, Arc<ConfigNode>>),
+    Narrow(OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>),
     Wide { buckets: OrdMap<u8, ConfigMapHashBucket>, count: usize },
 }
 
 #[derive(Clone, Debug, Default)]
 struct ConfigMapHashBucket {
-    children: OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+    children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
     hash: Hash,
 }
 
@@ -87,44 +87,44 @@ impl PartialEq for ConfigMapHashBucket {
     }
 }
 
-impl PartialEq for ConfigNode {
-    fn eq(&self, other: &ConfigNode) -> bool {
+impl PartialEq for ConfigTreeNode {
+    fn eq(&self, other: &ConfigTreeNode) -> bool {
         self.hash() == other.hash() && self.revision() == other.revision()
     }
 }
 
 /// A child that differs between two maps: its name, its old node and its new node.
-pub type ConfigChildDiff = (ConfigMapKey, Option<Arc<ConfigNode>>, Option<Arc<ConfigNode>>);
+pub type ConfigChildDiff = (ConfigMapKey, Option<Arc<ConfigTreeNode>>, Option<Arc<ConfigTreeNode>>);
 
-impl ConfigNode {
+impl ConfigTreeNode {
     /// The hash of the content.
     pub fn hash(&self) -> Hash {
         match self {
-            ConfigNode::Map(map) => map.hash,
-            ConfigNode::Leaf(leaf) => leaf.hash,
+            ConfigTreeNode::Map(map) => map.hash,
+            ConfigTreeNode::Leaf(leaf) => leaf.hash,
         }
     }
 
     /// The revision of the last change at or below this node.
     pub fn revision(&self) -> u64 {
         match self {
-            ConfigNode::Map(map) => map.revision,
-            ConfigNode::Leaf(leaf) => leaf.revision,
+            ConfigTreeNode::Map(map) => map.revision,
+            ConfigTreeNode::Leaf(leaf) => leaf.revision,
         }
     }
 
     fn size_bytes(&self) -> usize {
         match self {
-            ConfigNode::Map(map) => map.bytes,
-            ConfigNode::Leaf(leaf) => leaf.bytes,
+            ConfigTreeNode::Map(map) => map.bytes,
+            ConfigTreeNode::Leaf(leaf) => leaf.bytes,
         }
     }
 
     /// The value as users see it, with each encrypted secret replaced by `{"secret": digest}`.
     pub fn to_redacted_value(&self) -> Value {
         match self {
-            ConfigNode::Leaf(leaf) => redact(&leaf.value),
-            ConfigNode::Map(map) => Value::Object(
+            ConfigTreeNode::Leaf(leaf) => redact(&leaf.value),
+            ConfigTreeNode::Map(map) => Value::Object(
                 map.iter()
                     .map(|(name, node)| (name.to_string(), node.to_redacted_value()))
                     .collect(),
@@ -136,8 +136,8 @@ impl ConfigNode {
     /// ciphertext.
     pub fn to_sealed_value(&self) -> Value {
         match self {
-            ConfigNode::Leaf(leaf) => leaf.value.clone(),
-            ConfigNode::Map(map) => Value::Object(
+            ConfigTreeNode::Leaf(leaf) => leaf.value.clone(),
+            ConfigTreeNode::Map(map) => Value::Object(
                 map.iter().map(|(name, node)| (name.to_string(), node.to_sealed_value())).collect(),
             ),
         }
@@ -146,8 +146,8 @@ impl ConfigNode {
     /// The value of the child `name`, if that child is a leaf.
     pub fn leaf_child_value(&self, name: &str) -> Option<&Value> {
         match &**self.as_map()?.get(name)? {
-            ConfigNode::Leaf(leaf) => Some(&leaf.value),
-            ConfigNode::Map(_) => None,
+            ConfigTreeNode::Leaf(leaf) => Some(&leaf.value),
+            ConfigTreeNode::Map(_) => None,
         }
     }
 
@@ -158,8 +158,8 @@ impl ConfigNode {
 
     pub fn as_map(&self) -> Option<&ConfigMapNode> {
         match self {
-            ConfigNode::Map(map) => Some(map),
-            ConfigNode::Leaf(_) => None,
+            ConfigTreeNode::Map(map) => Some(map),
+            ConfigTreeNode::Leaf(_) => None,
         }
     }
 }
@@ -184,7 +184,7 @@ pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
 
 impl ConfigMapNode {
     /// The children in the order of their names.
-    pub fn iter(&self) -> Box<dyn Iterator<Item = (&ConfigMapKey, &Arc<ConfigNode>)> + '_> {
+    pub fn iter(&self) -> Box<dyn Iterator<Item = (&ConfigMapKey, &Arc<ConfigTreeNode>)> + '_> {
         match &self.children {
             ConfigMapChildren::Narrow(children) => Box::new(children.iter()),
             ConfigMapChildren::Wide { buckets, .. } => {
@@ -230,7 +230,7 @@ impl ConfigMapNode {
     }
 
     /// The child of this name.
-    pub fn get(&self, name: &str) -> Option<&Arc<ConfigNode>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<ConfigTreeNode>> {
         match &self.children {
             ConfigMapChildren::Narrow(children) => children.get(name),
             ConfigMapChildren::Wide { buckets, .. } => {
@@ -253,7 +253,7 @@ impl ConfigMapNode {
     }
 
     fn from_children(
-        children: OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+        children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
         revision: u64,
     ) -> ConfigMapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
@@ -270,7 +270,7 @@ impl ConfigMapNode {
     fn with_child(
         &self,
         name: &str,
-        child: Option<Arc<ConfigNode>>,
+        child: Option<Arc<ConfigTreeNode>>,
         revision: u64,
     ) -> ConfigMapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
@@ -282,7 +282,7 @@ impl ConfigMapNode {
 }
 
 impl ConfigMapChildren {
-    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>) -> ConfigMapChildren {
+    fn with_child(&self, name: &str, child: Option<Arc<ConfigTreeNode>>) -> ConfigMapChildren {
         match self {
             ConfigMapChildren::Narrow(children) => {
                 let children = set_child(children, name, child);
@@ -338,8 +338,8 @@ impl ConfigMapChildren {
 }
 
 fn diff_children(
-    old: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
-    new: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+    old: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
+    new: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
     found: &mut Vec<ConfigChildDiff>,
 ) {
     found.extend(old.diff(new).map(|item| match item {
@@ -352,10 +352,10 @@ fn diff_children(
 }
 
 fn set_child(
-    children: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+    children: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
     name: &str,
-    child: Option<Arc<ConfigNode>>,
-) -> OrdMap<ConfigMapKey, Arc<ConfigNode>> {
+    child: Option<Arc<ConfigTreeNode>>,
+) -> OrdMap<ConfigMapKey, Arc<ConfigTreeNode>> {
     let mut children = children.clone();
     match child {
         Some(node) => match children.get_mut(name) {
@@ -369,9 +369,9 @@ fn set_child(
     children
 }
 
-fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigNode>>) -> ConfigMapChildren {
+fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> ConfigMapChildren {
     let count = children.len();
-    let mut parts: std::collections::BTreeMap<u8, OrdMap<ConfigMapKey, Arc<ConfigNode>>> =
+    let mut parts: std::collections::BTreeMap<u8, OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>> =
         Default::default();
     for (name, node) in children {
         parts.entry(bucket_index(&name)).or_default().insert(name, node);
@@ -405,7 +405,7 @@ fn bucket_index(name: &str) -> u8 {
     (folded ^ (folded >> 8)) as u8
 }
 
-fn hash_children(prefix: &[u8], children: &OrdMap<ConfigMapKey, Arc<ConfigNode>>) -> Hash {
+fn hash_children(prefix: &[u8], children: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> Hash {
     let mut hasher = Sha256::new_with_prefix(prefix);
     for (name, node) in children {
         hasher.update((name.len() as u64).to_le_bytes());
@@ -424,7 +424,7 @@ fn new_leaf(value: Value, revision: u64) -> ConfigLeaf {
 /// The configuration at one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigTree {
-    root: Arc<ConfigNode>,
+    root: Arc<ConfigTreeNode>,
 }
 
 impl Default for ConfigTree {
@@ -437,7 +437,7 @@ impl ConfigTree {
     /// The empty tree.
     pub fn new() -> ConfigTree {
         ConfigTree {
-            root: Arc::new(ConfigNode::Map(ConfigMapNode::from_children(OrdMap::new(), 0))),
+            root: Arc::new(ConfigTreeNode::Map(ConfigMapNode::from_children(OrdMap::new(), 0))),
         }
     }
 
@@ -451,17 +451,17 @@ impl ConfigTree {
         self.root.size_bytes()
     }
 
-    pub fn root(&self) -> &Arc<ConfigNode> {
+    pub fn root(&self) -> &Arc<ConfigTreeNode> {
         &self.root
     }
 
     /// The node at `path`.
-    pub fn get(&self, path: &ConfigPath) -> Option<&Arc<ConfigNode>> {
+    pub fn get(&self, path: &ConfigPath) -> Option<&Arc<ConfigTreeNode>> {
         path.segments().try_fold(&self.root, |node, name| node.as_map()?.get(&name))
     }
 
     /// The node at the path that consists of these unescaped segments.
-    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<ConfigNode>> {
+    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<ConfigTreeNode>> {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
     }
 
@@ -505,7 +505,7 @@ impl ConfigTree {
         let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
             return Ok(self.clone());
         };
-        let node = Arc::new(ConfigNode::Map(ConfigMapNode { revision, ..map.clone() }));
+        let node = Arc::new(ConfigTreeNode::Map(ConfigMapNode { revision, ..map.clone() }));
         let names: Vec<_> = path.segments().collect();
         Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
@@ -532,9 +532,9 @@ fn build_node(
     at: &ConfigPath,
     depth: usize,
     value: &Value,
-    old: Option<&Arc<ConfigNode>>,
+    old: Option<&Arc<ConfigTreeNode>>,
     revision: u64,
-) -> Result<Arc<ConfigNode>, ConfigTreeError> {
+) -> Result<Arc<ConfigTreeNode>, ConfigTreeError> {
     // Count the nesting inside a list towards the depth limit, although a list is a leaf. The JSON
     // parser could not read back a snapshot that is nested too deeply.
     let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
@@ -547,7 +547,7 @@ fn build_node(
         if leaf.bytes > CONFIG_LIMITS.0 {
             return Err(ConfigTreeError::ValueTooLarge(at.clone(), leaf.bytes));
         }
-        return Ok(reuse_if_equal(ConfigNode::Leaf(leaf), old));
+        return Ok(reuse_if_equal(ConfigTreeNode::Leaf(leaf), old));
     };
     let mut children = OrdMap::new();
     for (name, value) in object {
@@ -563,10 +563,10 @@ fn build_node(
             build_node(&at.child(name), depth + 1, value, old, revision)?,
         );
     }
-    Ok(reuse_if_equal(ConfigNode::Map(ConfigMapNode::from_children(children, revision)), old))
+    Ok(reuse_if_equal(ConfigTreeNode::Map(ConfigMapNode::from_children(children, revision)), old))
 }
 
-fn reuse_if_equal(node: ConfigNode, old: Option<&Arc<ConfigNode>>) -> Arc<ConfigNode> {
+fn reuse_if_equal(node: ConfigTreeNode, old: Option<&Arc<ConfigTreeNode>>) -> Arc<ConfigTreeNode> {
     match old {
         Some(old) if old.hash() == node.hash() => old.clone(),
         _ => Arc::new(node),
@@ -574,16 +574,16 @@ fn reuse_if_equal(node: ConfigNode, old: Option<&Arc<ConfigNode>>) -> Arc<Config
 }
 
 fn replace_subtree(
-    node: &Arc<ConfigNode>,
+    node: &Arc<ConfigTreeNode>,
     names: &[Cow<'_, str>],
     depth: usize,
-    child: Option<Arc<ConfigNode>>,
+    child: Option<Arc<ConfigTreeNode>>,
     revision: u64,
-) -> Result<Arc<ConfigNode>, ConfigTreeError> {
+) -> Result<Arc<ConfigTreeNode>, ConfigTreeError> {
     let Some((first, rest)) = names[depth..].split_first() else {
         return Ok(child.expect("only a set replaces the root"));
     };
-    let ConfigNode::Map(map) = &**node else {
+    let ConfigTreeNode::Map(map) = &**node else {
         let at = names[..depth].iter().fold(ConfigPath::root(), |at, name| at.child(name));
         return Err(ConfigTreeError::NotAMap(at));
     };
@@ -591,11 +591,11 @@ fn replace_subtree(
         child
     } else {
         let empty =
-            || Arc::new(ConfigNode::Map(ConfigMapNode::from_children(OrdMap::new(), revision)));
+            || Arc::new(ConfigTreeNode::Map(ConfigMapNode::from_children(OrdMap::new(), revision)));
         let next = map.get(first).cloned().unwrap_or_else(empty);
         Some(replace_subtree(&next, names, depth + 1, child, revision)?)
     };
-    Ok(Arc::new(ConfigNode::Map(map.with_child(first, below, revision))))
+    Ok(Arc::new(ConfigTreeNode::Map(map.with_child(first, below, revision))))
 }
 
 /// `patch` merged into `target` as RFC 7396 says: maps merge, `null` removes, the rest replaces.

@@ -6,7 +6,7 @@
 
 use crate::config_path::{ConfigPath, path};
 use crate::config_sections;
-use crate::config_tree::{ConfigNode, ConfigTree};
+use crate::config_tree::{ConfigTree, ConfigTreeNode};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
@@ -88,7 +88,7 @@ fn changed_sections(changed: &str, new: &ConfigTree) -> Vec<String> {
     changed.split('/').next().map(str::to_owned).into_iter().collect()
 }
 
-fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<ConfigNode>> {
+fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<ConfigTreeNode>> {
     tree.get_by_segments(&[section])
         .and_then(|node| {
             node.as_map().map(|map| {
@@ -129,7 +129,7 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
 fn validated_account_id(
     at: &ConfigPath,
     has_valid_name: bool,
-    entry: &ConfigNode,
+    entry: &ConfigTreeNode,
 ) -> Result<i64, ConfigViolation> {
     if !has_valid_name {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
@@ -142,8 +142,8 @@ fn validated_account_id(
 
 fn check_user(
     at: &ConfigPath,
-    user: &ConfigNode,
-    groups: &BTreeMap<String, Arc<ConfigNode>>,
+    user: &ConfigTreeNode,
+    groups: &BTreeMap<String, Arc<ConfigTreeNode>>,
 ) -> Result<(), ConfigViolation> {
     let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
     if !user.leaf_child_value("group").is_some_and(known) {
@@ -173,7 +173,7 @@ pub fn admins_able_to_log_in(
     tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
 ) -> Vec<String> {
-    let in_exaadm = |user: &ConfigNode| {
+    let in_exaadm = |user: &ConfigTreeNode| {
         let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
         user.string_field("group") == Some("exaadm")
             || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))

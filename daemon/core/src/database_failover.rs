@@ -128,7 +128,7 @@ pub enum DatabaseFailoverStep {
 
 /// The log entry for one step of one database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DatabaseStepProposal {
+pub struct DatabaseFailoverStepProposal {
     pub name: String,
     /// Distinguishes the database from earlier ones of the same name.
     pub id: String,

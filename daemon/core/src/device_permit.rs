@@ -44,7 +44,7 @@ pub struct Permit {
 
 /// The permits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct DevicePermitTable {
+pub struct IssuedAccessPermits {
     /// The number of the last issued permit. Numbers are never reused, because records refer to
     /// them.
     pub last: u64,
@@ -52,7 +52,7 @@ pub struct DevicePermitTable {
     pub issued: OrdMap<u64, Permit>,
 }
 
-impl DevicePermitTable {
+impl IssuedAccessPermits {
     pub(crate) fn never_had_any(&self) -> bool {
         self.last == 0
     }

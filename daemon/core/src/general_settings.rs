@@ -4,7 +4,7 @@
 
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::ConfigTree;
-use crate::public_url::PublicUrl;
+use crate::public_url::WebConsolePublicUrl;
 use serde_json::{Value, json};
 
 /// The least and the greatest value of `history.bytes_max`.
@@ -20,7 +20,7 @@ pub enum ClusterSettingType {
     Int(i64, i64),
     /// One of these strings.
     Word(&'static [&'static str]),
-    /// A [`PublicUrl`], or the empty string.
+    /// A [`WebConsolePublicUrl`], or the empty string.
     Url,
 }
 
@@ -182,9 +182,9 @@ impl ClusterSettingDeclaration {
             ClusterSettingType::Word(words) => {
                 value.as_str().is_some_and(|word| words.contains(&word))
             }
-            ClusterSettingType::Url => {
-                value.as_str().is_some_and(|url| url.is_empty() || PublicUrl::parse(url).is_some())
-            }
+            ClusterSettingType::Url => value
+                .as_str()
+                .is_some_and(|url| url.is_empty() || WebConsolePublicUrl::parse(url).is_some()),
         };
         let name = || format!("{}.{}", self.section, self.key);
         if fits { Ok(()) } else { Err(ClusterSettingError::Value(name(), self.allowed_values())) }

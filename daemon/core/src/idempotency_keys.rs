@@ -36,7 +36,7 @@ pub struct UsedRequestIdTable {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RequestIdLookup {
+pub enum IdempotencyKeyLookupResult {
     /// The key is unknown.
     New,
     /// The key was already used for the same call, which started the job with this id.
@@ -47,11 +47,13 @@ pub enum RequestIdLookup {
 
 impl UsedRequestIdTable {
     /// Looks up `user`'s key.
-    pub fn look_up(&self, user: &str, key: &IdempotencyKeyAndDigest) -> RequestIdLookup {
+    pub fn look_up(&self, user: &str, key: &IdempotencyKeyAndDigest) -> IdempotencyKeyLookupResult {
         match self.used.get(user_scoped_key(user, &key.key).as_str()) {
-            Some(used) if used.digest == key.digest => RequestIdLookup::Same(used.job.clone()),
-            Some(_) => RequestIdLookup::Other,
-            None => RequestIdLookup::New,
+            Some(used) if used.digest == key.digest => {
+                IdempotencyKeyLookupResult::Same(used.job.clone())
+            }
+            Some(_) => IdempotencyKeyLookupResult::Other,
+            None => IdempotencyKeyLookupResult::New,
         }
     }
 
@@ -153,14 +155,17 @@ mod tests {
         let mut ids = UsedRequestIdTable::default();
         let old = "01900000-0000-7000-8000-000000000000";
         ids.insert("a", &key(old, "d"), "11.1".into(), 0, Time(0x0190_0000_0000 * 1000));
-        assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::Same("11.1".into()));
-        assert_eq!(ids.look_up("a", &key(old, "e")), RequestIdLookup::Other);
-        assert_eq!(ids.look_up("b", &key(old, "d")), RequestIdLookup::New);
+        assert_eq!(
+            ids.look_up("a", &key(old, "d")),
+            IdempotencyKeyLookupResult::Same("11.1".into())
+        );
+        assert_eq!(ids.look_up("a", &key(old, "e")), IdempotencyKeyLookupResult::Other);
+        assert_eq!(ids.look_up("b", &key(old, "d")), IdempotencyKeyLookupResult::New);
         let clock_us = REQUEST_ID_AGE_US + 1;
         let wall = Time(i64::MAX);
         assert!(!ids.is_expired(old, clock_us, wall), "nothing fell out yet");
         ids.insert("a", &key("x", "d"), "11.2".into(), clock_us, wall);
-        assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::New);
+        assert_eq!(ids.look_up("a", &key(old, "d")), IdempotencyKeyLookupResult::New);
         assert!(ids.is_expired(old, clock_us, wall) && !ids.is_expired("y", clock_us, wall));
         assert_eq!((ids.len(), ids.dropped_early), (1, 0));
     }

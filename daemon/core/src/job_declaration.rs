@@ -4,9 +4,9 @@
 //! computed at submission and stored in the log entry.
 
 use crate::device_action::JobPermitScope;
-use crate::job_targets::JobTargets;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
+use crate::saved_plan_targets::JobTargets;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::record::JOB_ID_PATTERN;
 use tiebeam_proto::{Kind, RpcError};

@@ -15,7 +15,7 @@ const SERVICES: &str = "services/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum LockMode {
+pub enum JobPathLockMode {
     /// Shared access.
     Read,
     /// Exclusive access.
@@ -25,7 +25,7 @@ pub enum LockMode {
 /// One lock that a job asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobPathLock {
-    pub access: LockMode,
+    pub access: JobPathLockMode,
     /// The locked path. An empty one means everything, and is shown as `*`.
     pub path: Arc<str>,
 }
@@ -33,17 +33,17 @@ pub struct JobPathLock {
 impl JobPathLock {
     /// A write lock on `path`.
     pub fn write(path: impl AsRef<str>) -> JobPathLock {
-        JobPathLock { access: LockMode::Write, path: Arc::from(path.as_ref()) }
+        JobPathLock { access: JobPathLockMode::Write, path: Arc::from(path.as_ref()) }
     }
 
     /// A read lock on `path`.
     pub fn read(path: impl AsRef<str>) -> JobPathLock {
-        JobPathLock { access: LockMode::Read, path: Arc::from(path.as_ref()) }
+        JobPathLock { access: JobPathLockMode::Read, path: Arc::from(path.as_ref()) }
     }
 
     /// Whether this lock and `other` cannot be held at the same time.
     pub fn conflicts_with(&self, other: &JobPathLock) -> bool {
-        (self.access == LockMode::Write || other.access == LockMode::Write)
+        (self.access == JobPathLockMode::Write || other.access == JobPathLockMode::Write)
             && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
     }
 
@@ -76,7 +76,7 @@ impl JobPathLock {
 
 impl fmt::Display for JobPathLock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let access = if self.access == LockMode::Write { "write" } else { "read" };
+        let access = if self.access == JobPathLockMode::Write { "write" } else { "read" };
         let path = if self.path.is_empty() { "*" } else { &self.path };
         write!(out, "{access} {path}")
     }
@@ -113,7 +113,7 @@ impl HeldJobLockTable {
 
     fn conflicts_with_lock(&self, lock: &JobPathLock) -> bool {
         let blocks = |held: &PathLockHolderCounts| {
-            held.writers > 0 || (lock.access == LockMode::Write && held.readers > 0)
+            held.writers > 0 || (lock.access == JobPathLockMode::Write && held.readers > 0)
         };
         let path: &str = &lock.path;
         if path.is_empty() {
@@ -139,8 +139,8 @@ impl HeldJobLockTable {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
             match lock.access {
-                LockMode::Read => held.readers += 1,
-                LockMode::Write => held.writers += 1,
+                JobPathLockMode::Read => held.readers += 1,
+                JobPathLockMode::Write => held.writers += 1,
             }
             self.paths.insert(lock.path.clone(), held);
         }
@@ -152,8 +152,8 @@ impl HeldJobLockTable {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().expect("a released lock is held");
             match lock.access {
-                LockMode::Read => held.readers -= 1,
-                LockMode::Write => held.writers -= 1,
+                JobPathLockMode::Read => held.readers -= 1,
+                JobPathLockMode::Write => held.writers -= 1,
             }
             if held == PathLockHolderCounts::default() {
                 self.paths.remove(&lock.path);

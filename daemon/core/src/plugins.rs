@@ -12,7 +12,7 @@ use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_proto::plugin::{PluginJob, PluginJobKind};
+use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode};
 use tiebeam_proto::{RpcError, placeholders};
 
 pub const SECTION: &str = "plugins";
@@ -131,7 +131,7 @@ impl InstalledPluginJob {
     /// parameter that the call omits, so the lock covers all values of that parameter.
     pub fn locks(&self, params: &Params) -> Vec<JobPathLock> {
         let plugin = &self.plugin.name;
-        let by_default = (self.spec.kind == PluginJobKind::Act).then(|| self.name.clone());
+        let by_default = (self.spec.kind == PluginJobAccessMode::Act).then(|| self.name.clone());
         let patterns = self.spec.locks.clone().unwrap_or_else(|| Vec::from_iter(by_default));
         let lock = |pattern: &String| {
             let names = pattern.split('/').map_while(|name| self.expand_placeholders(name, params));
@@ -141,7 +141,7 @@ impl InstalledPluginJob {
             )
         };
         let mut locks = Vec::from_iter(patterns.iter().map(lock));
-        if self.spec.kind == PluginJobKind::Modify {
+        if self.spec.kind == PluginJobAccessMode::Modify {
             locks.push(JobPathLock::write(format!("app/{plugin}")));
         }
         locks.sort();

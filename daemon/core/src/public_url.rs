@@ -7,7 +7,7 @@ const URL_BYTES_MAX: usize = 255;
 
 /// The parsed setting `console.public_url`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicUrl {
+pub struct WebConsolePublicUrl {
     /// The host in lower case, without the brackets of an IPv6 address.
     pub host: String,
     /// The origin as browsers send it: in lower case, and without the default port (RFC 6454).
@@ -16,14 +16,14 @@ pub struct PublicUrl {
     pub base: String,
 }
 
-impl PublicUrl {
+impl WebConsolePublicUrl {
     /// The cluster's public URL, if one is set.
-    pub fn from_config(config: &ConfigTree) -> Option<PublicUrl> {
-        PublicUrl::parse(&string_setting(config, "console", "public_url"))
+    pub fn from_config(config: &ConfigTree) -> Option<WebConsolePublicUrl> {
+        WebConsolePublicUrl::parse(&string_setting(config, "console", "public_url"))
     }
 
     /// Accepts only HTTPS, because browsers send the console's cookie over nothing else.
-    pub fn parse(text: &str) -> Option<PublicUrl> {
+    pub fn parse(text: &str) -> Option<WebConsolePublicUrl> {
         let rest = text.strip_prefix("https://").filter(|_| text.len() <= URL_BYTES_MAX)?;
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let authority = authority.to_ascii_lowercase();
@@ -37,7 +37,7 @@ impl PublicUrl {
         // of the cluster's base URL.
         let prefix = path.trim_end_matches('/');
         let base = format!("{origin}{}", prefix.strip_suffix("/console").unwrap_or(prefix));
-        Some(PublicUrl { host, origin, base })
+        Some(WebConsolePublicUrl { host, origin, base })
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
             ("https://[::1]", "::1", "https://[::1]", "https://[::1]"),
             ("https://[::1]:444", "::1", "https://[::1]:444", "https://[::1]:444"),
         ] {
-            let url = PublicUrl::parse(text).unwrap();
+            let url = WebConsolePublicUrl::parse(text).unwrap();
             assert_eq!([url.host, url.origin, url.base], [host, origin, base], "{text}");
         }
     }
@@ -81,7 +81,7 @@ mod tests {
         let texts = "ops.example http://a https:// https://:1 https://a:0 https://a:70000 \
             https://u:p@a https://a/?x https://a/#x https://a/<b> https://[a] https://::1";
         for text in texts.split(' ') {
-            assert_eq!(PublicUrl::parse(text), None, "{text}");
+            assert_eq!(WebConsolePublicUrl::parse(text), None, "{text}");
         }
     }
 }

@@ -405,7 +405,7 @@ bodies! {
     /// Access records, such as logins and denied calls.
     Audit(Vec<AuditRecord>) = 9,
     /// Revokes a bearer token before it expires.
-    Revoke(RevokeTokenProposal) = 10,
+    Revoke(RevokeBearerTokenProposal) = 10,
     /// Replaces an imported legacy password hash with a stronger hash, after a successful login.
     Rehash(PasswordRehashProposal) = 11,
     /// Truncates the history below an index.
@@ -433,7 +433,7 @@ bodies! {
     /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
     /// A step in the failover of a database.
-    Database(crate::database_failover::DatabaseStepProposal) = 24,
+    Database(crate::database_failover::DatabaseFailoverStepProposal) = 24,
     /// The wall clock was set far back, so the schedules' next due times are computed from the
     /// current time.
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
@@ -487,7 +487,7 @@ pub const REVOKED_MAX: usize = 100_000;
 
 /// Revokes a bearer token before it expires.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RevokeTokenProposal {
+pub struct RevokeBearerTokenProposal {
     /// The token's id.
     pub token: String,
     /// The token's original expiry time, in cluster time.
@@ -676,7 +676,7 @@ mod tests {
     fn proposal_round_trips_and_bad_bytes_give_errors() {
         let header =
             RaftProposalHeader { wall: Time(1_800_000_000_000_001), elapsed_us: 7, proposer: 11 };
-        let body = Body::Revoke(RevokeTokenProposal { token: "t".into(), expires_us: 9 });
+        let body = Body::Revoke(RevokeBearerTokenProposal { token: "t".into(), expires_us: 9 });
         let proposal = Proposal { header, body };
         let bytes = proposal.encode();
         assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);

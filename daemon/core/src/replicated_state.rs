@@ -7,7 +7,7 @@ use crate::bucket_files;
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::{ConfigTree, Hash};
 use crate::credential_expiry::ClusterAndWallTime;
-use crate::device_permit::DevicePermitTable;
+use crate::device_permit::IssuedAccessPermits;
 use crate::idempotency_keys::UsedRequestIdTable;
 use crate::live_job::Job;
 use crate::path_lock::{HeldJobLockTable, JobPathLock};
@@ -215,8 +215,8 @@ pub struct State {
     pub join_tokens: OrdMap<Arc<str>, crate::membership::JoinToken>,
     /// The permits, each of which gives a user the right to perform certain actions on certain
     /// devices.
-    #[serde(default, skip_serializing_if = "DevicePermitTable::never_had_any")]
-    pub permits: DevicePermitTable,
+    #[serde(default, skip_serializing_if = "IssuedAccessPermits::never_had_any")]
+    pub permits: IssuedAccessPermits,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub api_tokens: crate::api_tokens::ApiTokens,
     /// The last rollout of each template.
@@ -249,7 +249,7 @@ pub struct State {
     pub databases: OrdMap<String, crate::database_failover::DatabaseFailoverState>,
     /// The saved plans, by the sequence numbers of their dry runs.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub plans: OrdMap<u64, crate::saved_plans::SavedPlan>,
+    pub plans: OrdMap<u64, crate::saved_plans::SavedDryRunPlan>,
     /// The changes that wait for a confirmation, by the sequence numbers of their jobs.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,

@@ -5,10 +5,10 @@
 //! submission of the job that applies the plan.
 
 use crate::config_path::ConfigPath;
-use crate::job_targets::JobTargets;
 use crate::live_job::{Job, parse_job_id};
 use crate::raft_proposal::JobSubmission;
 use crate::replicated_state::State;
+use crate::saved_plan_targets::JobTargets;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub const PLANS_PER_USER_MAX: usize = 1_000;
 const GENERATED_FIELDS: [(&str, &str); 1] = [(crate::feed_cursor::SECTION, "after")];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedPlan {
+pub struct SavedDryRunPlan {
     pub user: Arc<str>,
     pub call_digest: String,
     /// The expiry in cluster time.
@@ -162,7 +162,7 @@ impl State {
         Ok(())
     }
 
-    fn is_saved_plan_unexpired(&self, plan: &SavedPlan) -> bool {
+    fn is_saved_plan_unexpired(&self, plan: &SavedDryRunPlan) -> bool {
         self.last_entry_time().is_before_expiry(plan.expires_us, plan.until)
     }
 
@@ -185,7 +185,7 @@ impl State {
         for sequence in Vec::from_iter(surplus.chain(expired).map(|(sequence, _)| *sequence)) {
             self.plans.remove(&sequence);
         }
-        let plan = SavedPlan {
+        let plan = SavedDryRunPlan {
             user,
             call_digest,
             expires_us: self.clock_us.saturating_add(LIFETIME_US),

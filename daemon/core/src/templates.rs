@@ -27,7 +27,7 @@ pub struct Template {
     pub nodes: Vec<String>,
     /// The configuration paths whose values the template's files may use.
     pub reads: Vec<String>,
-    pub files: BTreeMap<String, TemplateFile>,
+    pub files: BTreeMap<String, NodeConfigFileTemplate>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub check: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -43,7 +43,7 @@ pub struct Template {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TemplateFile {
+pub struct NodeConfigFileTemplate {
     pub text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
@@ -86,7 +86,7 @@ impl LastTemplateRollout {
     }
 }
 
-impl TemplateFile {
+impl NodeConfigFileTemplate {
     /// Returns `None` for an absent or a malformed mode.
     pub fn mode_bits(&self) -> Option<u32> {
         u32::from_str_radix(self.mode.as_ref()?, 8).ok().filter(|bits| *bits <= 0o777)

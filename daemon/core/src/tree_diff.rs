@@ -5,7 +5,7 @@
 //! a separate change.
 
 use crate::config_path::ConfigPath;
-use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError};
+use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
@@ -18,11 +18,11 @@ pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Ch
 
 fn collect_changes(
     at: &ConfigPath,
-    old: Option<&Arc<ConfigNode>>,
-    new: Option<&Arc<ConfigNode>>,
+    old: Option<&Arc<ConfigTreeNode>>,
+    new: Option<&Arc<ConfigTreeNode>>,
     out: &mut Vec<Change>,
 ) {
-    let line = |op, old: Option<&Arc<ConfigNode>>, new: Option<&Arc<ConfigNode>>| Change {
+    let line = |op, old: Option<&Arc<ConfigTreeNode>>, new: Option<&Arc<ConfigTreeNode>>| Change {
         op,
         path: at.as_str().to_owned(),
         old: old.map(|node| node.to_redacted_value()),
@@ -34,7 +34,7 @@ fn collect_changes(
         (None, Some(new)) => out.push(line(ChangeOp::Add, None, Some(new))),
         (Some(old), None) => out.push(line(ChangeOp::Remove, Some(old), None)),
         (Some(old), Some(new)) => match (&**old, &**new) {
-            (ConfigNode::Map(before), ConfigNode::Map(after)) => {
+            (ConfigTreeNode::Map(before), ConfigTreeNode::Map(after)) => {
                 for (name, old, new) in before.changed_children(after) {
                     collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }

@@ -57,7 +57,7 @@ impl PostgresInstanceSpec {
 /// The message that the daemon sends to the PostgreSQL agent. The daemon repeats it as a heartbeat.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PostgresAgentInput {
+pub struct PostgresAgentDesiredStateMessage {
     pub spec: PostgresInstanceSpec,
     pub settings: DatabaseNodeSettings,
     pub disk: String,

@@ -10,7 +10,7 @@ const CLOCK_TOLERANCE_US: i64 = 5_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct StoredBackup {
+pub struct DatabaseBackupCatalogEntry {
     /// The name of the archive that holds the backup.
     pub archive: String,
     /// pgBackRest's name of the backup.
@@ -70,16 +70,16 @@ impl BackupWalCoverage {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BackupListing {
+pub struct DatabaseBackupListing {
     /// The names of the archives, including those without a backup.
     pub archives: Vec<String>,
     /// The backups of all archives, oldest first.
-    pub backups: Vec<StoredBackup>,
+    pub backups: Vec<DatabaseBackupCatalogEntry>,
     /// The error of each archive that cannot be read.
     pub errors: Vec<String>,
 }
 
-impl StoredBackup {
+impl DatabaseBackupCatalogEntry {
     pub fn has_expired(&self, now_s: i64) -> bool {
         self.expires_s.is_some_and(|expires_s| expires_s <= now_s)
     }
@@ -96,8 +96,11 @@ impl StoredBackup {
     }
 }
 
-impl BackupListing {
-    pub fn parent_backup(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
+impl DatabaseBackupListing {
+    pub fn parent_backup(
+        &self,
+        backup: &DatabaseBackupCatalogEntry,
+    ) -> Option<&DatabaseBackupCatalogEntry> {
         let prior = backup.prior.as_ref()?;
         self.backups.iter().find(|other| other.archive == backup.archive && other.label == *prior)
     }
@@ -105,8 +108,8 @@ impl BackupListing {
     /// The backups that a restore of `backup` reads too, newest first.
     pub fn dependencies<'a>(
         &'a self,
-        backup: &StoredBackup,
-    ) -> impl Iterator<Item = &'a StoredBackup> + use<'a> {
+        backup: &DatabaseBackupCatalogEntry,
+    ) -> impl Iterator<Item = &'a DatabaseBackupCatalogEntry> + use<'a> {
         std::iter::successors(self.parent_backup(backup), |prior| self.parent_backup(prior))
             .take(self.backups.len())
     }
@@ -122,7 +125,11 @@ impl BackupListing {
 
     /// The backups of a database that have expired or are unusable, and that no other one needs.
     /// The newest usable backup always stays.
-    pub fn removable_backups(&self, database_id: &str, now_s: i64) -> Vec<&StoredBackup> {
+    pub fn removable_backups(
+        &self,
+        database_id: &str,
+        now_s: i64,
+    ) -> Vec<&DatabaseBackupCatalogEntry> {
         let own = || self.backups.iter().filter(|backup| backup.database_id == database_id);
         let usable = || own().filter(|backup| backup.confirmed_us.is_some());
         let kept = usable().filter(|backup| !backup.has_expired(now_s)).chain(usable().next_back());
@@ -133,9 +140,10 @@ impl BackupListing {
 
 /// Joins the times that these backups can restore into ranges, oldest first.
 pub fn restorable_ranges_us<'a>(
-    backups: impl Iterator<Item = &'a StoredBackup>,
+    backups: impl Iterator<Item = &'a DatabaseBackupCatalogEntry>,
 ) -> Vec<(i64, i64)> {
-    let mut each = Vec::from_iter(backups.filter_map(StoredBackup::restorable_range_us));
+    let mut each =
+        Vec::from_iter(backups.filter_map(DatabaseBackupCatalogEntry::restorable_range_us));
     each.sort_unstable();
     let mut ranges: Vec<(i64, i64)> = Vec::new();
     for (from, until) in each {
@@ -152,15 +160,18 @@ mod tests {
     use super::*;
 
     /// A backup is a label, the label that it builds on, and its expiry. `?` marks it as unusable.
-    fn listing(backups: &[(&str, &str, i64)]) -> BackupListing {
-        let backup = |(label, prior, expires_s): &(&str, &str, i64)| StoredBackup {
+    fn listing(backups: &[(&str, &str, i64)]) -> DatabaseBackupListing {
+        let backup = |(label, prior, expires_s): &(&str, &str, i64)| DatabaseBackupCatalogEntry {
             label: (*label).to_owned(),
             prior: (!prior.is_empty()).then(|| (*prior).to_owned()),
             confirmed_us: (!label.ends_with('?')).then_some(0),
             expires_s: Some(*expires_s),
-            ..StoredBackup::default()
+            ..DatabaseBackupCatalogEntry::default()
         };
-        BackupListing { backups: backups.iter().map(backup).collect(), ..BackupListing::default() }
+        DatabaseBackupListing {
+            backups: backups.iter().map(backup).collect(),
+            ..DatabaseBackupListing::default()
+        }
     }
 
     #[test]
@@ -197,11 +208,12 @@ mod tests {
     #[test]
     fn a_missing_segment_splits_the_restorable_times() {
         let segments = BTreeMap::from([(3, 30), (4, 40), (5, 50), (7, 70), (8, 80)]);
-        let backups = [(3, 25), (4, 35), (7, 65)].map(|(segment, confirmed_s)| StoredBackup {
-            confirmed_us: Some(confirmed_s * 1_000_000),
-            wal: Some(BackupWalCoverage::from_archived_segments(segment, &segments)),
-            ..StoredBackup::default()
-        });
+        let backups =
+            [(3, 25), (4, 35), (7, 65)].map(|(segment, confirmed_s)| DatabaseBackupCatalogEntry {
+                confirmed_us: Some(confirmed_s * 1_000_000),
+                wal: Some(BackupWalCoverage::from_archived_segments(segment, &segments)),
+                ..DatabaseBackupCatalogEntry::default()
+            });
         assert_eq!(backups.each_ref().map(|one| one.wal.unwrap().has_gap), [true, true, false]);
         let ranges = restorable_ranges_us(backups.iter());
         assert_eq!(ranges, [(25_000_000, 50_000_000), (65_000_000, 80_000_000)]);

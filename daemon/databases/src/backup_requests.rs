@@ -3,7 +3,7 @@
 //! A request names its remote volume. The node's daemon adds the address and the secret key.
 
 use crate::database_config::ResolvedDatabase;
-use crate::volume_node_requests::NewDataDirectoryOptions;
+use crate::volume_node_requests::NewPostgresDataDirOptions;
 use serde::{Deserialize, Serialize};
 
 /// A remote volume as pgBackRest needs it. It has no `Debug`, because it holds a secret.
@@ -42,9 +42,9 @@ impl From<&ResolvedDatabase> for LocalPostgresInstance {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum BackupStoreOperation {
-    /// Changes nothing, and prints a `Result` with a `BackupListing` or the store's error. The
-    /// backups of the database `with_wal_of` get their WAL coverage.
+pub enum DatabaseBackupStoreOperation {
+    /// Changes nothing, and prints a `Result` with a `DatabaseBackupListing` or the store's error.
+    /// The backups of the database `with_wal_of` get their WAL coverage.
     List {
         with_wal_of: Option<String>,
     },
@@ -53,8 +53,8 @@ pub enum BackupStoreOperation {
         instance: LocalPostgresInstance,
         archive: String,
     },
-    /// Prints the new `StoredBackup` in its last line.
-    Backup(BackupOptions),
+    /// Prints the new `DatabaseBackupCatalogEntry` in its last line.
+    Backup(DatabaseBackupOptions),
     /// Removes these backups. If no backup remains, the archive is removed too.
     Remove {
         archive: String,
@@ -67,11 +67,11 @@ pub enum BackupStoreOperation {
     },
     /// Restores a backup into a new data directory, which the agent later moves into place. Prints
     /// the resulting timeline and last commit time in its last line.
-    Restore(RestoreOptions),
+    Restore(DatabaseRestoreOptions),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BackupOptions {
+pub struct DatabaseBackupOptions {
     pub instance: LocalPostgresInstance,
     pub archive: String,
     pub database: String,
@@ -87,7 +87,7 @@ pub struct BackupOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RestoreTarget {
+pub enum DatabaseRecoveryTarget {
     EndOfBackup,
     /// Microseconds since 1970.
     Time(i64),
@@ -95,13 +95,13 @@ pub enum RestoreTarget {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RestoreOptions {
-    pub seed: NewDataDirectoryOptions,
+pub struct DatabaseRestoreOptions {
+    pub seed: NewPostgresDataDirOptions,
     pub archive: String,
     pub label: String,
     /// The name that the SQL database has in the backup.
     pub source: String,
-    pub target: RestoreTarget,
+    pub target: DatabaseRecoveryTarget,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -116,7 +116,7 @@ pub struct DatabaseRestoreResult {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PgUpgradeOptions {
     pub instance: LocalPostgresInstance,
-    pub seed: NewDataDirectoryOptions,
+    pub seed: NewPostgresDataDirOptions,
 }
 
 /// The result of `pg_upgrade --check`.

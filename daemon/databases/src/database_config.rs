@@ -22,7 +22,7 @@ pub const SUPERUSER_ROLE: &str = "tiebeam";
 
 /// A volume: a directory of this name on one disk of each of its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataVolumeConfig {
+pub struct DatabaseVolumeConfig {
     pub id: u32,
     /// A key of the node setting `databases.disks`.
     pub disk: String,
@@ -116,7 +116,7 @@ pub struct ResolvedDatabase {
     pub config: DatabaseConfig,
     /// The revision of the last change to `config`.
     pub revision: u64,
-    pub volume: DataVolumeConfig,
+    pub volume: DatabaseVolumeConfig,
     /// `None` until `db_create` has created the first data directory.
     pub failover: Option<DatabaseFailoverState>,
     /// Whether the remote volume of `config.archive` no longer exists.
@@ -134,7 +134,7 @@ fn section_entry<T: DeserializeOwned>(state: &State, section: &str, name: &str) 
 }
 
 /// All volumes, by name.
-pub fn volumes(state: &State) -> BTreeMap<String, DataVolumeConfig> {
+pub fn volumes(state: &State) -> BTreeMap<String, DatabaseVolumeConfig> {
     let named = |name: String| Some((name.clone(), section_entry(state, VOLUMES_SECTION, &name)?));
     section_entry_names(state, VOLUMES_SECTION).into_iter().filter_map(named).collect()
 }

@@ -1,6 +1,8 @@
 //! The one-off requests that jobs send to a node: an inspection, and commands on directories.
 
-use crate::backup_requests::{BackupStoreOperation, LocalPostgresInstance, PgUpgradeOptions};
+use crate::backup_requests::{
+    DatabaseBackupStoreOperation, LocalPostgresInstance, PgUpgradeOptions,
+};
 use crate::database_config::ResolvedDatabase;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,7 +44,7 @@ pub struct VolumeNodeRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeOperation {
-    /// Changes nothing, and prints a [`DatabaseNodeResources`].
+    /// Changes nothing, and prints a [`DatabasePlacementNodeFacts`].
     Inspect {
         ports: Vec<u16>,
     },
@@ -61,7 +63,7 @@ pub enum VolumeOperation {
     CreateVolume,
     /// Removes the volume's directory if it is empty.
     RemoveVolume,
-    CreateInstance(NewDataDirectoryOptions),
+    CreateInstance(NewPostgresDataDirOptions),
     SetAdminPassword(DatabaseOwnerPasswordChange),
     /// Stops the instance in this directory of the volume.
     StopInstance {
@@ -73,7 +75,7 @@ pub enum VolumeOperation {
     },
     Store {
         remote_volume: String,
-        operation: BackupStoreOperation,
+        operation: DatabaseBackupStoreOperation,
     },
     /// Changes nothing, and prints the percentage that the instance's running backup has copied.
     BackupProgress {
@@ -103,7 +105,7 @@ impl VolumeOperation {
                 | CheckStart { .. }
                 | BackupProgress { .. }
                 | CheckUpgrade(_)
-                | Store { operation: BackupStoreOperation::List { .. }, .. }
+                | Store { operation: DatabaseBackupStoreOperation::List { .. }, .. }
         )
     }
 
@@ -121,7 +123,7 @@ impl VolumeOperation {
 
 /// The options for creating a new data directory.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct NewDataDirectoryOptions {
+pub struct NewPostgresDataDirOptions {
     pub directory: String,
     /// The id of the creating job, which names the new data directory until the agent moves it.
     pub job: String,
@@ -132,11 +134,11 @@ pub struct NewDataDirectoryOptions {
     pub parameters: BTreeMap<String, String>,
 }
 
-impl NewDataDirectoryOptions {
+impl NewPostgresDataDirOptions {
     /// The options for a replacement data directory of an existing database. The stored admin
     /// password is reused.
     pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
-        NewDataDirectoryOptions {
+        NewPostgresDataDirOptions {
             directory: database.directory_name(),
             job,
             version,
@@ -147,10 +149,12 @@ impl NewDataDirectoryOptions {
     }
 }
 
-impl std::fmt::Debug for NewDataDirectoryOptions {
+impl std::fmt::Debug for NewPostgresDataDirOptions {
     /// Leaves out the password.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("NewDataDirectoryOptions").field("job", &self.job).finish_non_exhaustive()
+        out.debug_struct("NewPostgresDataDirOptions")
+            .field("job", &self.job)
+            .finish_non_exhaustive()
     }
 }
 
@@ -174,7 +178,7 @@ impl std::fmt::Debug for DatabaseOwnerPasswordChange {
 /// The facts that decide whether a node can take a volume or an instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DatabaseNodeResources {
+pub struct DatabasePlacementNodeFacts {
     /// The installed major versions of PostgreSQL.
     pub versions: Vec<u32>,
     /// The path of the volume's directory.

@@ -6,7 +6,7 @@
 //! begins a new archive.
 
 use crate::database_config::ResolvedDatabase;
-use crate::database_health::DatabaseHealth;
+use crate::database_health::DatabaseWithInstanceStatuses;
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +77,7 @@ impl ResolvedDatabase {
     }
 }
 
-impl DatabaseHealth {
+impl DatabaseWithInstanceStatuses {
     fn archiver_status(&self) -> Option<&WalArchiverStatus> {
         self.database.active_wal_archive().and(self.primary()?.1.archiver.as_ref())
     }

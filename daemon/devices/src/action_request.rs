@@ -8,7 +8,7 @@ use crate::device_config::DeviceConnectionTarget;
 use crate::firmware::image::FirmwareFileNameSizeHash;
 use crate::pdu::ResolvedPduOutlet;
 use crate::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
-use crate::site_program::SiteProgram;
+use crate::site_program::SiteDefinedDeviceProgram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,11 +55,11 @@ pub enum DeviceActionRequest {
     Feed(Vec<ResolvedPduOutlet>),
     /// Runs a site-defined program. `words` holds additional values for the placeholders in its
     /// arguments.
-    Program { program: SiteProgram, words: BTreeMap<String, String> },
+    Program { program: SiteDefinedDeviceProgram, words: BTreeMap<String, String> },
     /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
     Slurm { change: SlurmDrainRequest, node: String, reason: String },
     /// One request of a firmware update. The output is a [`BmcFirmwareUpdateResponse`].
-    Update(BmcFirmwareUpdateRequest),
+    Update(BmcFirmwareUpdateOperation),
     /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
     Maintenance { host: String, enters: bool },
     /// One request to the BMC.
@@ -70,7 +70,7 @@ pub enum DeviceActionRequest {
 /// A request to a BMC during a firmware update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum BmcFirmwareUpdateRequest {
+pub enum BmcFirmwareUpdateOperation {
     /// Makes the BMC download an image from `url` for the firmware component at the Redfish path
     /// `item`. The BMC applies the image immediately if `at_once` is set, otherwise at the next
     /// restart.
@@ -99,21 +99,20 @@ pub struct BmcImageUploadRequest {
     pub copy: Option<PathBuf>,
 }
 
-impl BmcFirmwareUpdateRequest {
+impl BmcFirmwareUpdateOperation {
     /// The response timeout in seconds. Some BMCs fetch the image before they respond.
     pub const fn response_timeout_s(&self) -> u64 {
         match self {
-            BmcFirmwareUpdateRequest::Fetch { .. }
-            | BmcFirmwareUpdateRequest::ClearQueue { .. } => 120,
-            BmcFirmwareUpdateRequest::Upload(_) => 900,
-            BmcFirmwareUpdateRequest::RestartBmc | BmcFirmwareUpdateRequest::Withdraw { .. } => {
-                BMC_RESPONSE_S
-            }
+            BmcFirmwareUpdateOperation::Fetch { .. }
+            | BmcFirmwareUpdateOperation::ClearQueue { .. } => 120,
+            BmcFirmwareUpdateOperation::Upload(_) => 900,
+            BmcFirmwareUpdateOperation::RestartBmc
+            | BmcFirmwareUpdateOperation::Withdraw { .. } => BMC_RESPONSE_S,
         }
     }
 }
 
-/// A BMC's response to an `BmcFirmwareUpdateRequest`.
+/// A BMC's response to an `BmcFirmwareUpdateOperation`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BmcFirmwareUpdateResponse {
     /// The HTTP status; `None` if there was no response.

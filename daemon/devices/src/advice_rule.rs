@@ -11,7 +11,7 @@ use tiebeam_proto::{Outcome, RpcError};
 /// An entry of the section `advice`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct DeviceAdviceRule {
+pub struct DeviceStatusRemediationRule {
     when: Map<String, Value>,
     /// The job that the rule advises.
     #[serde(rename = "do")]
@@ -28,7 +28,7 @@ pub struct DeviceAdviceRule {
     pub filter: DeviceStatusRowFilter,
 }
 
-impl DeviceAdviceRule {
+impl DeviceStatusRemediationRule {
     /// Parses and validates an entry of the section `advice`.
     ///
     /// # Errors
@@ -37,8 +37,8 @@ impl DeviceAdviceRule {
         registry: &DeviceRegistry,
         name: &str,
         fields: &Value,
-    ) -> Result<DeviceAdviceRule, RpcError> {
-        let rule: DeviceAdviceRule = deserialize_fields(fields)?;
+    ) -> Result<DeviceStatusRemediationRule, RpcError> {
+        let rule: DeviceStatusRemediationRule = deserialize_fields(fields)?;
         if rule.when.is_empty() {
             return Err(RpcError::invalid("when", "give conditions, such as {state: hung}"));
         }
@@ -49,7 +49,7 @@ impl DeviceAdviceRule {
             registry.find_device_action_program("with", program)?;
         }
         let filter = DeviceStatusRowFilter::parse(registry, "when", &fields["when"])?;
-        Ok(DeviceAdviceRule { name: name.to_owned(), filter, ..rule })
+        Ok(DeviceStatusRemediationRule { name: name.to_owned(), filter, ..rule })
     }
 
     /// Returns how many of the device actions that this advice rule recommended succeeded, and how
@@ -75,10 +75,12 @@ impl DeviceAdviceRule {
 
 impl DeviceRegistry {
     /// The rules in the order in which they are tried.
-    pub fn advice_rules(&self) -> Vec<DeviceAdviceRule> {
+    pub fn advice_rules(&self) -> Vec<DeviceStatusRemediationRule> {
         self.advice
             .iter()
-            .filter_map(|(name, fields)| DeviceAdviceRule::parse(self, name, fields).ok())
+            .filter_map(|(name, fields)| {
+                DeviceStatusRemediationRule::parse(self, name, fields).ok()
+            })
             .collect()
     }
 }

@@ -19,7 +19,7 @@ pub struct DeviceHold {
     /// The evacuation steps that the job `device_return` undoes. Each step is recorded before it is
     /// performed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub undo: BTreeSet<EvacuationStep>,
+    pub undo: BTreeSet<DeviceEvacuationStep>,
     /// The device state that the job `device_return` waits for: `up`, `on` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
@@ -32,7 +32,7 @@ pub struct DeviceHold {
 /// A step that took a machine out of service, and that `device_return` undoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum EvacuationStep {
+pub enum DeviceEvacuationStep {
     /// The host was put into vCenter's maintenance mode.
     Vcenter,
     /// The node was drained in Slurm.

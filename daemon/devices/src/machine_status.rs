@@ -2,7 +2,7 @@
 //! backward compatible.
 
 use crate::check_kind::DeviceCheckKind;
-use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use crate::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use crate::device_state::DeviceState;
 use crate::probe_protocol::DeviceCheckReport;
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,9 @@ pub struct MachinePowerAndBootStatus {
     /// The device's state; `None` if no node could poll it.
     pub state: Option<DeviceState>,
     /// The power state that the BMC reports.
-    pub power: Result<String, DeviceCheckFailure>,
+    pub power: Result<String, DeviceHealthCheckReadFailure>,
     /// Whether ssh worked.
-    pub login: Result<(), DeviceCheckFailure>,
+    pub login: Result<(), DeviceHealthCheckReadFailure>,
     /// The boot id.
     pub boot: Option<String>,
 }

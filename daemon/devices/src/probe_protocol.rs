@@ -4,11 +4,11 @@
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
 use crate::check_kind::DeviceCheckKind;
-use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
+use crate::check_result::{DeviceCheckResult, DeviceHealthCheckReadFailure};
 use crate::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
 use crate::device_state::DeviceState;
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
-use crate::site_program::SiteProgram;
+use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterHost;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -54,26 +54,26 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DevicePollRequest {
-    pub question: DeviceProbeKind,
+    pub question: DeviceProbeOperation,
     /// The devices, each with its checks.
     pub targets: Vec<(DeviceConnectionTarget, Vec<DeviceCheckKind>)>,
     /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
     /// The administrator's own programs that the checks run.
-    pub programs: BTreeMap<String, SiteProgram>,
+    pub programs: BTreeMap<String, SiteDefinedDeviceProgram>,
     /// The timeout in seconds for the entire probe request.
     pub timeout_s: u64,
     /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
-    /// Whether [`DeviceProbeKind::Slurm`] also counts each node's Slurm jobs, as the result of the
-    /// check `jobs`.
+    /// Whether [`DeviceProbeOperation::Slurm`] also counts each node's Slurm jobs, as the result of
+    /// the check `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DeviceProbeKind {
+pub enum DeviceProbeOperation {
     /// Runs the checks of each target.
     #[default]
     Checks,
@@ -92,10 +92,10 @@ pub enum DeviceProbeKind {
     Hosts(Option<String>),
 }
 
-impl DeviceProbeKind {
+impl DeviceProbeOperation {
     /// The timeout in seconds for one machine. A BMC needs about a second for each firmware item.
     pub const fn timeout_s(&self) -> u64 {
-        if matches!(self, DeviceProbeKind::Firmware(_)) { 300 } else { 60 }
+        if matches!(self, DeviceProbeOperation::Firmware(_)) { 300 } else { 60 }
     }
 }
 
@@ -113,7 +113,7 @@ pub struct SiteProgramExecPermission {
 /// [`DevicePollResult`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DevicePollProbeMessage {
+pub struct ProbeProcessPollRequest {
     /// The request's id, which matches a response to it.
     pub number: u64,
     /// The device poll to perform, with its secrets decrypted.
@@ -123,7 +123,8 @@ pub struct DevicePollProbeMessage {
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
+pub type DevicePollResult =
+    Result<BTreeMap<String, DeviceCheckReport>, DeviceHealthCheckReadFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -143,10 +144,10 @@ pub struct DeviceCheckReport {
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
-    /// The answer to [`DeviceProbeKind::Firmware`].
+    /// The answer to [`DeviceProbeOperation::Firmware`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub firmware: Option<BmcFirmwareInventory>,
-    /// The answer to [`DeviceProbeKind::Hosts`].
+    /// The answer to [`DeviceProbeOperation::Hosts`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VcenterHost>,
 }
@@ -155,7 +156,7 @@ impl DeviceCheckReport {
     /// The report for a device that no node could poll. Every check has the same failure.
     pub fn with_all_checks_failed(
         checks: &[DeviceCheckKind],
-        failure: &DeviceCheckFailure,
+        failure: &DeviceHealthCheckReadFailure,
     ) -> DeviceCheckReport {
         DeviceCheckReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
@@ -165,7 +166,7 @@ impl DeviceCheckReport {
     }
 
     /// The failures of checks that gave no value.
-    pub fn failures(&self) -> impl Iterator<Item = &DeviceCheckFailure> {
+    pub fn failures(&self) -> impl Iterator<Item = &DeviceHealthCheckReadFailure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
 
@@ -193,14 +194,14 @@ pub struct BmcSystem {
     /// action set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
-    /// The task in which the BMC writes firmware; only for [`DeviceProbeKind::Machine`].
+    /// The task in which the BMC writes firmware; only for [`DeviceProbeOperation::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
     /// Whether the BMC's tasks were read. If they were not, a missing `updating` does not prove
     /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The vendor's model number, in hex. Only [`DeviceProbeKind::Firmware`] sets `system_id`,
+    /// The vendor's model number, in hex. Only [`DeviceProbeOperation::Firmware`] sets `system_id`,
     /// `alias` and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,

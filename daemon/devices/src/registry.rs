@@ -7,7 +7,7 @@ use crate::check_kind::{self, DeviceCheckKind};
 use crate::device_config::{Device, DeviceConfigEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::DirectoryOrS3Volume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
-use crate::site_program::SiteProgram;
+use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterSettings;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -136,7 +136,7 @@ impl DeviceRegistry {
     }
 
     /// The program of this name.
-    pub fn find_program(&self, name: &str) -> Option<SiteProgram> {
+    pub fn find_program(&self, name: &str) -> Option<SiteDefinedDeviceProgram> {
         deserialize_fields(self.programs.get(name)?).ok()
     }
 
@@ -156,7 +156,7 @@ impl DeviceRegistry {
         &self,
         field: &str,
         name: &str,
-    ) -> Result<SiteProgram, RpcError> {
+    ) -> Result<SiteDefinedDeviceProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
         self.find_program(name).filter(|program| program.acts).ok_or_else(none)
     }

@@ -1,6 +1,6 @@
 //! Validates the rules that span several entries of the device registry.
 
-use crate::advice_rule::DeviceAdviceRule;
+use crate::advice_rule::DeviceStatusRemediationRule;
 use crate::check_kind::DeviceCheckKind;
 use crate::device_config::{
     BmcProtocol, Device, DeviceConfigEntry, OWN_FIELDS, check_name, deserialize_fields,
@@ -8,7 +8,7 @@ use crate::device_config::{
 use crate::escalation_step::RebootEscalationStep;
 use crate::pdu::PduConfig;
 use crate::registry::{DeviceRegistry, find_entry};
-use crate::site_program::SiteProgram;
+use crate::site_program::SiteDefinedDeviceProgram;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
@@ -36,7 +36,8 @@ impl DeviceRegistry {
             self.validate_profile(fields).map_err(prefix_error_with(name))?;
         }
         for (name, fields) in &self.advice {
-            DeviceAdviceRule::parse(self, name, fields).map_err(prefix_error_with(name))?;
+            DeviceStatusRemediationRule::parse(self, name, fields)
+                .map_err(prefix_error_with(name))?;
         }
         for name in self.vcenters.keys() {
             self.vcenter_as_device("name", name).map_err(prefix_error_with(name))?;
@@ -88,7 +89,7 @@ impl DeviceRegistry {
         if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
         }
-        let program: SiteProgram = deserialize_fields(fields)?;
+        let program: SiteDefinedDeviceProgram = deserialize_fields(fields)?;
         program.validate()?;
         self.check_credential_exists("credential", program.credential.as_ref())
     }

@@ -11,7 +11,7 @@ const DETAILS_MAX: usize = 32;
 /// A site-defined check or device action, as stored under `programs` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct SiteProgram {
+pub struct SiteDefinedDeviceProgram {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
     pub on: SiteProgramRunsOn,
@@ -58,7 +58,7 @@ pub enum SiteProgramOutputFormat {
 /// A program's result, and additional values by name.
 pub type SiteProgramCheckResult = (DeviceCheckResult, Map<String, Value>);
 
-impl SiteProgram {
+impl SiteDefinedDeviceProgram {
     /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
     pub fn effective_timeout_s(&self) -> u64 {
         self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()

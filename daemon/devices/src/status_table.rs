@@ -16,7 +16,7 @@ const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub struct DeviceStatusQuery {
-    selectors: Vec<DeviceCheckSelector>,
+    selectors: Vec<DeviceCheckKindSelector>,
     filter: DeviceStatusRowFilter,
     /// Checks that are run for the rows but not shown as columns.
     pub hidden_checks: Vec<DeviceCheckKind>,
@@ -83,7 +83,7 @@ impl DeviceStatusRowFilter {
 }
 
 #[derive(Clone, Debug)]
-enum DeviceCheckSelector {
+enum DeviceCheckKindSelector {
     /// The default checks, and the checks that the device's entry configures.
     All,
     /// The disk space checks (`df:PATH`) that are configured for the device.
@@ -119,16 +119,18 @@ impl DeviceStatusQuery {
         let mut query = DeviceStatusQuery::default();
         for name in crate::device_selector::split_selectors(checks) {
             query.selectors.push(match name {
-                "all" => DeviceCheckSelector::All,
-                "df" => DeviceCheckSelector::Disks,
-                name => DeviceCheckSelector::One(registry.resolve_check("checks", name)?),
+                "all" => DeviceCheckKindSelector::All,
+                "df" => DeviceCheckKindSelector::Disks,
+                name => DeviceCheckKindSelector::One(registry.resolve_check("checks", name)?),
             });
         }
         if query.selectors.is_empty() {
-            query.selectors.push(DeviceCheckSelector::All);
+            query.selectors.push(DeviceCheckKindSelector::All);
         }
         query.filter = DeviceStatusRowFilter::parse(registry, "where", filter)?;
-        query.selectors.extend(query.filter.checks.iter().cloned().map(DeviceCheckSelector::One));
+        query
+            .selectors
+            .extend(query.filter.checks.iter().cloned().map(DeviceCheckKindSelector::One));
         if query.selectors.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
@@ -137,7 +139,7 @@ impl DeviceStatusQuery {
 
     /// Whether the call asks for the default columns.
     pub fn requests_default_columns(&self) -> bool {
-        self.selectors.iter().any(|word| matches!(word, DeviceCheckSelector::All))
+        self.selectors.iter().any(|word| matches!(word, DeviceCheckKindSelector::All))
     }
 
     /// The checks to run on these devices: the displayed columns and the hidden checks.
@@ -153,11 +155,11 @@ impl DeviceStatusQuery {
         let mut checks = Vec::new();
         for word in &self.selectors {
             match word {
-                DeviceCheckSelector::All => checks.extend(&own),
-                DeviceCheckSelector::Disks => {
+                DeviceCheckKindSelector::All => checks.extend(&own),
+                DeviceCheckKindSelector::Disks => {
                     checks.extend(own.iter().filter(|c| matches!(c, DeviceCheckKind::Df(_))))
                 }
-                DeviceCheckSelector::One(check) => checks.push(check),
+                DeviceCheckKindSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.uses_ssh()) {

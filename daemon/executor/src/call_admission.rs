@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::deferred_jobs::{self, JobStartWindow};
-use tiebeam_core::idempotency_keys::RequestIdLookup;
+use tiebeam_core::idempotency_keys::IdempotencyKeyLookupResult;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
 use tiebeam_core::job_change_control::JobChangeControlOptions;
 use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, JobParamRedaction, Params};
@@ -163,7 +163,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     /// The id of the job that an earlier identical call started.
     pub fn existing_job_id(&self, state: &State) -> Option<String> {
         match state.requests.look_up(&self.user, &self.idempotency_key()?) {
-            RequestIdLookup::Same(id) => Some(id),
+            IdempotencyKeyLookupResult::Same(id) => Some(id),
             _ => None,
         }
     }

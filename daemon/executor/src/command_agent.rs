@@ -5,7 +5,7 @@
 //! entry. The agent waits until the node has applied everything that was committed at startup,
 //! because an older state may show commands as open that were abandoned while the node was down.
 
-use crate::command_result::{CommandOutcomeKind, CommandResultAndOutput, CommandState};
+use crate::command_result::{CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use crate::job_function_driver;
 use std::collections::BTreeSet;
@@ -144,7 +144,7 @@ pub enum CommandAgentAction {
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandAgentActionResult {
     /// The command's current state.
-    State(CommandState),
+    State(NodeCommandProcessState),
     /// The command was started, was already running, or may have been started.
     Started,
     /// The command could not be started and did not run.
@@ -242,10 +242,14 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
             |kind, evidence| Box::new(CommandResultAndOutput::without_run_details(kind, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Done);
         self.stage = match (stage, result) {
-            (Stage::Query, ActionResult::State(CommandState::NotStarted)) => Stage::Start,
+            (Stage::Query, ActionResult::State(NodeCommandProcessState::NotStarted)) => {
+                Stage::Start
+            }
             (
                 Stage::Query,
-                ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
+                ActionResult::State(
+                    NodeCommandProcessState::Unknown { .. } | NodeCommandProcessState::Starting,
+                ),
             ) if self.faults.should_skip_step(SkippableExecutorStep::ReadJournal) => Stage::Start,
             (Stage::Query, ActionResult::State(_)) => Stage::Wait,
             (Stage::Start, ActionResult::Started) => Stage::Wait,
@@ -390,20 +394,23 @@ mod tests {
         let next = |at| {
             tracker_after(&[CommandAgentActionResult::State(at)]).next_action(&State::default())
         };
-        assert_eq!(next(CommandState::NotStarted), CommandAgentAction::Start);
-        assert_eq!(next(CommandState::Starting), CommandAgentAction::Wait);
-        assert_eq!(next(CommandState::Running), CommandAgentAction::Wait);
+        assert_eq!(next(NodeCommandProcessState::NotStarted), CommandAgentAction::Start);
+        assert_eq!(next(NodeCommandProcessState::Starting), CommandAgentAction::Wait);
+        assert_eq!(next(NodeCommandProcessState::Running), CommandAgentAction::Wait);
         assert_eq!(
-            next(CommandState::Unknown { evidence: String::new() }),
+            next(NodeCommandProcessState::Unknown { evidence: String::new() }),
             CommandAgentAction::Wait
         );
-        assert_eq!(next(CommandState::Refused { why: String::new() }), CommandAgentAction::Wait);
+        assert_eq!(
+            next(NodeCommandProcessState::Refused { why: String::new() }),
+            CommandAgentAction::Wait
+        );
     }
 
     #[test]
     fn unreadable_command_state_is_indeterminate() {
         let failed = || CommandAgentActionResult::Failed("the disk is gone".to_owned());
-        let not_started = || CommandAgentActionResult::State(CommandState::NotStarted);
+        let not_started = || CommandAgentActionResult::State(NodeCommandProcessState::NotStarted);
         assert_eq!(reported(&tracker_after(&[failed()])), "indeterminate");
         let waits = [not_started(), CommandAgentActionResult::Started, failed()];
         assert_eq!(reported(&tracker_after(&waits)), "indeterminate");
@@ -413,7 +420,7 @@ mod tests {
     fn failed_start_is_fenced_before_it_is_reported() {
         let unrun = || {
             tracker_after(&[
-                CommandAgentActionResult::State(CommandState::NotStarted),
+                CommandAgentActionResult::State(NodeCommandProcessState::NotStarted),
                 CommandAgentActionResult::StartFailed("no room".to_owned()),
             ])
         };
@@ -437,7 +444,7 @@ mod tests {
             "it runs"
         );
         let sealed = tracker_after(&[
-            CommandAgentActionResult::State(CommandState::NotStarted),
+            CommandAgentActionResult::State(NodeCommandProcessState::NotStarted),
             CommandAgentActionResult::Sealed,
         ]);
         assert!(matches!(sealed.next_action(&State::default()), CommandAgentAction::Fence(_)));
@@ -446,7 +453,8 @@ mod tests {
     #[test]
     fn a_report_is_made_until_the_log_has_it() {
         let state = State::default();
-        let mut tracker = tracker_after(&[CommandAgentActionResult::State(CommandState::Running)]);
+        let mut tracker =
+            tracker_after(&[CommandAgentActionResult::State(NodeCommandProcessState::Running)]);
         tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Ok)));
         for _ in 0..3 {
             assert_eq!(reported(&tracker), "ok");
@@ -509,7 +517,7 @@ mod tests {
     fn stop_fences_first_and_then_awaits_the_result() {
         let state = State::default();
         let mut tracker =
-            tracker_after(&[CommandAgentActionResult::State(CommandState::NotStarted)]);
+            tracker_after(&[CommandAgentActionResult::State(NodeCommandProcessState::NotStarted)]);
         assert!(tracker.should_stop(&state, 0), "its job is gone");
         tracker.begin_stopping();
         assert!(!tracker.should_stop(&state, 0), "it is being stopped");

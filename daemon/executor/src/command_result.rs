@@ -133,7 +133,7 @@ impl CommandResultAndOutput {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum CommandState {
+pub enum NodeCommandProcessState {
     /// The command has not run, and its journal has no pending start attempt.
     NotStarted,
     /// The journal records that the command is about to start (the `intent` line), but the

@@ -6,7 +6,7 @@
 //! are returned at once. The caller performs the scheduler's actions in order.
 
 use crate::LocalLeadershipStatus;
-use crate::commit_wait::{self, MemberProgressSource};
+use crate::change_propagation_wait::{self, MemberProgressSource};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
@@ -183,7 +183,7 @@ impl<F: FaultInjector> Scheduler<F> {
         members: &impl MemberProgressSource,
     ) -> Vec<SchedulerAction> {
         self.first_seen_us.retain(|job, _| input.state.uncommitted.contains(job));
-        let wait_us = commit_wait::member_apply_timeout_us(input.state);
+        let wait_us = change_propagation_wait::member_apply_timeout_us(input.state);
         let mut groups: BTreeMap<ConfigPropagationStatus, Vec<u64>> = BTreeMap::new();
         for (job, index) in changes.iter().take(COMMITTED_MAX) {
             let since = *self.first_seen_us.entry(*job).or_insert(input.now_us);

@@ -3,13 +3,14 @@
 //! itself, and never redirects them.
 
 use super::bucket_request::{
-    BucketHttpError, BucketOperation, BucketReply, BucketRequest, FILES_PROTOCOL, UploadBody,
+    BucketEndpointErrorResponse, BucketHttpReply, FILES_PROTOCOL, FileBucketHttpOperation,
+    IncomingBucketUploadBody, IncomingFileBucketHttpRequest,
 };
 use super::byte_range::RangeResponseHead;
-use super::http_connection::{HttpConnection, HttpConnectionRole};
+use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
 use super::http_response::{self, ByteStream, HttpResponse};
 use super::request_body;
-use super::request_credentials::{self, CredentialExtractionResult};
+use super::request_credentials::{self, HttpCredentialParseResult};
 use super::request_metadata::request_facts;
 use super::request_router::discard_body_and_respond;
 use super::service_trait::RpcCallContext;
@@ -27,31 +28,39 @@ use std::sync::Arc;
 const PREFIX: &str = "/files";
 
 /// The part of a request's path that names a bucket or file. `None` for another endpoint.
-pub(super) fn strip_bucket_url_prefix(scope: HttpConnectionRole, path: &str) -> Option<&str> {
+pub(super) fn strip_bucket_url_prefix(
+    scope: HttpConnectionEndpointScope,
+    path: &str,
+) -> Option<&str> {
     let rest = match scope {
-        HttpConnectionRole::BucketFs => return Some(path.strip_prefix('/').unwrap_or(path)),
-        HttpConnectionRole::Rpc => path.strip_prefix(PREFIX)?,
-        HttpConnectionRole::Metrics | HttpConnectionRole::Join => return None,
+        HttpConnectionEndpointScope::BucketFs => {
+            return Some(path.strip_prefix('/').unwrap_or(path));
+        }
+        HttpConnectionEndpointScope::Rpc => path.strip_prefix(PREFIX)?,
+        HttpConnectionEndpointScope::Metrics | HttpConnectionEndpointScope::Join => return None,
     };
     rest.strip_prefix('/').or(rest.is_empty().then_some(rest))
 }
 
 pub(super) async fn handle_request(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
     encoded_path: &str,
     body: Incoming,
 ) -> HttpResponse {
     let operation = match parts.method {
-        Method::GET | Method::HEAD => BucketOperation::Read,
-        Method::PUT => BucketOperation::Upload,
-        Method::DELETE => BucketOperation::Delete,
+        Method::GET | Method::HEAD => FileBucketHttpOperation::Read,
+        Method::PUT => FileBucketHttpOperation::Upload,
+        Method::DELETE => FileBucketHttpOperation::Delete,
         _ => {
             let response = http_response::method_not_allowed("GET, HEAD, PUT, DELETE");
             return discard_body_and_respond(parts, body, response).await;
         }
     };
-    let mut body = UploadBody { incoming: body, is_arriving: !parts.headers.contains_key(EXPECT) };
+    let mut body = IncomingBucketUploadBody {
+        incoming: body,
+        is_arriving: !parts.headers.contains_key(EXPECT),
+    };
     let reply = match parse_request(connection, parts, operation, encoded_path) {
         Ok(request) => connection.shared.service.handle_bucket_request(request, &mut body).await,
         Err(error) => Err(error),
@@ -69,15 +78,15 @@ pub(super) async fn handle_request(
 }
 
 fn parse_request(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
-    operation: BucketOperation,
+    operation: FileBucketHttpOperation,
     encoded_path: &str,
-) -> Result<BucketRequest, BucketHttpError> {
-    let bad_request = |text| BucketHttpError::new(StatusCode::BAD_REQUEST, text);
+) -> Result<IncomingFileBucketHttpRequest, BucketEndpointErrorResponse> {
+    let bad_request = |text| BucketEndpointErrorResponse::new(StatusCode::BAD_REQUEST, text);
     let path = percent_decode_str(encoded_path).decode_utf8();
     let path = path.map_err(|_| bad_request("a path must be UTF-8"))?;
-    if operation != BucketOperation::Read && parts.uri.query().is_some() {
+    if operation != FileBucketHttpOperation::Read && parts.uri.query().is_some() {
         return Err(bad_request("write a `?` in a file's name as %3F"));
     }
     if parts.headers.contains_key(CONTENT_RANGE) {
@@ -85,8 +94,8 @@ fn parse_request(
     }
     let credentials =
         match request_credentials::extract_credentials(&parts.headers, &connection.peer) {
-            CredentialExtractionResult::Login(credentials) => Some(credentials),
-            CredentialExtractionResult::None | CredentialExtractionResult::Malformed => None,
+            HttpCredentialParseResult::Login(credentials) => Some(credentials),
+            HttpCredentialParseResult::None | HttpCredentialParseResult::Malformed => None,
         };
     let node = connection.shared.service.node_id();
     let bytes = request_body::content_length(&parts.headers).unwrap_or(0);
@@ -96,31 +105,36 @@ fn parse_request(
         source: connection.peer.login_throttling_source(),
         stop: connection.shared.drain.stop_token().clone(),
     };
-    Ok(BucketRequest {
+    Ok(IncomingFileBucketHttpRequest {
         operation,
         path: path.into_owned(),
         credentials,
         scheme: request_credentials::auth_scheme(&parts.headers),
-        is_bucketfs_port: connection.role == HttpConnectionRole::BucketFs,
+        is_bucketfs_port: connection.role == HttpConnectionEndpointScope::BucketFs,
         call,
     })
 }
 
-fn render_reply(parts: &Parts, reply: Result<BucketReply, BucketHttpError>) -> HttpResponse {
+fn render_reply(
+    parts: &Parts,
+    reply: Result<BucketHttpReply, BucketEndpointErrorResponse>,
+) -> HttpResponse {
     match reply {
-        Ok(BucketReply::Done) => http_response::text_without_newline(StatusCode::OK, ""),
-        Ok(BucketReply::Lines(lines)) => http_response::with_stream(http_response::TEXT, lines),
-        Ok(BucketReply::File { sha256, bytes, read }) => render_file(parts, &sha256, bytes, read),
-        Err(BucketHttpError { status: StatusCode::SERVICE_UNAVAILABLE, text }) => {
+        Ok(BucketHttpReply::Done) => http_response::text_without_newline(StatusCode::OK, ""),
+        Ok(BucketHttpReply::Lines(lines)) => http_response::with_stream(http_response::TEXT, lines),
+        Ok(BucketHttpReply::File { sha256, bytes, read }) => {
+            render_file(parts, &sha256, bytes, read)
+        }
+        Err(BucketEndpointErrorResponse { status: StatusCode::SERVICE_UNAVAILABLE, text }) => {
             http_response::unavailable(&text)
         }
-        Err(BucketHttpError { status: StatusCode::UNAUTHORIZED, text }) => {
+        Err(BucketEndpointErrorResponse { status: StatusCode::UNAUTHORIZED, text }) => {
             let mut response = request_credentials::basic_challenge_response(parts);
             let (head, body) = http_response::text(StatusCode::UNAUTHORIZED, text).into_parts();
             response.headers_mut().extend(head.headers);
             response.map(|_| body)
         }
-        Err(BucketHttpError { status, text }) => http_response::text(status, text),
+        Err(BucketEndpointErrorResponse { status, text }) => http_response::text(status, text),
     }
 }
 

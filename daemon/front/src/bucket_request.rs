@@ -17,14 +17,14 @@ pub const FILES_PROTOCOL: &str = "files";
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BucketOperation {
+pub enum FileBucketHttpOperation {
     Read,
     Upload,
     Delete,
 }
 
-pub struct BucketRequest {
-    pub operation: BucketOperation,
+pub struct IncomingFileBucketHttpRequest {
+    pub operation: FileBucketHttpOperation,
     /// The requested path, which is empty, `BUCKET` or `BUCKET/PATH`. It is percent-decoded, but
     /// not validated.
     pub path: String,
@@ -38,38 +38,38 @@ pub struct BucketRequest {
     pub call: RpcCallContext,
 }
 
-pub enum BucketReply {
+pub enum BucketHttpReply {
     Done,
     Lines(ByteStream),
     File { sha256: String, bytes: u64, read: Box<dyn FnOnce(Range<u64>) -> ByteStream + Send> },
 }
 
 #[derive(Debug)]
-pub struct BucketHttpError {
+pub struct BucketEndpointErrorResponse {
     pub status: StatusCode,
     /// One sentence with the cause and the remedy.
     pub text: String,
 }
 
-impl BucketHttpError {
-    pub fn new(status: StatusCode, text: impl ToString) -> BucketHttpError {
-        BucketHttpError { status, text: text.to_string() }
+impl BucketEndpointErrorResponse {
+    pub fn new(status: StatusCode, text: impl ToString) -> BucketEndpointErrorResponse {
+        BucketEndpointErrorResponse { status, text: text.to_string() }
     }
 
-    pub fn unavailable(text: impl ToString) -> BucketHttpError {
-        BucketHttpError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    pub fn unavailable(text: impl ToString) -> BucketEndpointErrorResponse {
+        BucketEndpointErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, text)
     }
 }
 
 #[derive(Debug)]
-pub struct UploadBody {
+pub struct IncomingBucketUploadBody {
     pub(crate) incoming: Incoming,
     /// Whether the client is still sending the body, so that any unread rest must be drained. False
     /// while the client waits for `100 Continue`, and after a read has timed out.
     pub(crate) is_arriving: bool,
 }
 
-impl UploadBody {
+impl IncomingBucketUploadBody {
     /// The `Content-Length`. A chunked body has none.
     pub fn content_length(&self) -> Option<u64> {
         self.incoming.size_hint().exact()
@@ -79,18 +79,19 @@ impl UploadBody {
     ///
     /// # Errors
     /// The body broke off, or the client fell silent.
-    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketHttpError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketEndpointErrorResponse> {
         let next = tokio::time::timeout(SILENCE_MAX, request_body::next_chunk(&mut self.incoming));
         let next = next.await;
         self.is_arriving = next.is_ok();
         match next {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(_)) => {
-                Err(BucketHttpError::new(StatusCode::BAD_REQUEST, "the upload broke off"))
-            }
+            Ok(Err(_)) => Err(BucketEndpointErrorResponse::new(
+                StatusCode::BAD_REQUEST,
+                "the upload broke off",
+            )),
             Err(_) => {
                 let text = format!("no byte of the upload came for {} s", SILENCE_MAX.as_secs());
-                Err(BucketHttpError::new(StatusCode::REQUEST_TIMEOUT, text))
+                Err(BucketEndpointErrorResponse::new(StatusCode::REQUEST_TIMEOUT, text))
             }
         }
     }

@@ -29,7 +29,7 @@ const KWARGS: [&str; 11] = [
 
 /// A parsed `/rest` request body.
 #[derive(Debug)]
-pub enum ParsedRestRequest {
+pub enum ParsedLegacyConfdRestBody {
     /// A bare request: `method`, `job` and `params` without a JSON-RPC envelope.
     Bare(Result<(String, Params), RpcError>),
     /// A JSON-RPC request, whose method may be the name of a job.
@@ -37,13 +37,13 @@ pub enum ParsedRestRequest {
 }
 
 /// Parses a bare or JSON-RPC body. `shared` is needed to distinguish method names from job names.
-pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> ParsedRestRequest {
+pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> ParsedLegacyConfdRestBody {
     match jsonrpc::parse_json(body) {
-        Err(error) => ParsedRestRequest::Bare(Err(error)),
+        Err(error) => ParsedLegacyConfdRestBody::Bare(Err(error)),
         Ok(value) if value.get("jsonrpc").is_some() => {
-            ParsedRestRequest::Enveloped(parse_jsonrpc_rest_request(value, shared))
+            ParsedLegacyConfdRestBody::Enveloped(parse_jsonrpc_rest_request(value, shared))
         }
-        Ok(value) => ParsedRestRequest::Bare(parse_plain_json_request(value)),
+        Ok(value) => ParsedLegacyConfdRestBody::Bare(parse_plain_json_request(value)),
     }
 }
 
@@ -149,25 +149,25 @@ fn is_kwargs(map: &Map<String, Value>) -> bool {
         && map.keys().all(|key| key == "params" || KWARGS.contains(&key.as_str()))
 }
 
-impl ParsedRestRequest {
+impl ParsedLegacyConfdRestBody {
     /// The method and its parameters, or `None` if the request is invalid.
     pub fn parsed_call(&self) -> Option<&(String, Params)> {
         match self {
-            ParsedRestRequest::Bare(call) => call.as_ref().ok(),
-            ParsedRestRequest::Enveloped(member) => member.call.as_ref().ok(),
+            ParsedLegacyConfdRestBody::Bare(call) => call.as_ref().ok(),
+            ParsedLegacyConfdRestBody::Enveloped(member) => member.call.as_ref().ok(),
         }
     }
 
     /// Runs the call. Returns the response and the call's error code, if any.
     pub async fn run(self, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
-            ParsedRestRequest::Bare(call) => {
+            ParsedLegacyConfdRestBody::Bare(call) => {
                 let outcome = run_parsed_call(call, context).await;
                 let code = outcome.as_ref().err().map(|error| error.code);
                 let bare = outcome.unwrap_or_else(|error| json!({"error": error.to_json()}));
                 (http_response::json(StatusCode::OK, &bare), code)
             }
-            ParsedRestRequest::Enveloped(JsonRpcCall { id, call }) => {
+            ParsedLegacyConfdRestBody::Enveloped(JsonRpcCall { id, call }) => {
                 let id = id.unwrap_or_default();
                 let answered = match run_parsed_call(call, context).await {
                     Ok(result) => SerializedJsonRpcResponse {

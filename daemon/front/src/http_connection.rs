@@ -27,7 +27,7 @@ const H2_STREAMS_MAX: u32 = 100;
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
-pub enum HttpRemoteEndpoint {
+pub enum HttpClientTransportIdentity {
     /// A TCP client.
     Tcp {
         address: SocketAddr,
@@ -45,36 +45,36 @@ pub enum HttpRemoteEndpoint {
     },
 }
 
-impl HttpRemoteEndpoint {
+impl HttpClientTransportIdentity {
     /// The peer as it appears in records: `address:port`, or `unix:<node>:<uid>:<pid>`.
     pub fn address_for_audit_record(&self, node_id: u32) -> String {
         match self {
-            HttpRemoteEndpoint::Tcp { address, .. } => address.to_string(),
-            HttpRemoteEndpoint::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
+            HttpClientTransportIdentity::Tcp { address, .. } => address.to_string(),
+            HttpClientTransportIdentity::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
         }
     }
 
     /// The TLS session.
     pub fn tls(&self) -> Option<&TlsFacts> {
         match self {
-            HttpRemoteEndpoint::Tcp { tls, .. } => tls.as_ref(),
-            HttpRemoteEndpoint::Unix { .. } => None,
+            HttpClientTransportIdentity::Tcp { tls, .. } => tls.as_ref(),
+            HttpClientTransportIdentity::Unix { .. } => None,
         }
     }
 
     /// The source under which this peer's failed logins are counted.
     pub fn login_throttling_source(&self) -> LoginSourceAddress {
         match self {
-            HttpRemoteEndpoint::Tcp { address, .. } => {
+            HttpClientTransportIdentity::Tcp { address, .. } => {
                 LoginSourceAddress::Address(address.ip().to_canonical())
             }
-            HttpRemoteEndpoint::Unix { .. } => LoginSourceAddress::Unix,
+            HttpClientTransportIdentity::Unix { .. } => LoginSourceAddress::Unix,
         }
     }
 
     /// Whether this is the unix socket.
     pub fn is_unix(&self) -> bool {
-        matches!(self, HttpRemoteEndpoint::Unix { .. })
+        matches!(self, HttpClientTransportIdentity::Unix { .. })
     }
 }
 
@@ -88,7 +88,7 @@ pub enum HttpVersion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HttpConnectionRole {
+pub enum HttpConnectionEndpointScope {
     /// All endpoints.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
@@ -117,12 +117,12 @@ impl Default for ConnectionTimeouts {
 }
 
 #[derive(Debug)]
-pub struct HttpConnection {
+pub struct AcceptedHttpConnection {
     /// The state that all connections share.
     pub shared: Arc<ApiServerSharedState>,
     /// The client at the other end of the connection.
-    pub peer: HttpRemoteEndpoint,
-    pub role: HttpConnectionRole,
+    pub peer: HttpClientTransportIdentity,
+    pub role: HttpConnectionEndpointScope,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.
     pub permit: OwnedSemaphorePermit,
@@ -133,8 +133,11 @@ pub struct HttpConnection {
 /// Half-closed connections are not supported, so hyper drops a request when the client's stream
 /// ends. Otherwise a client that dies during `job_wait` would count against the limit on waiting
 /// calls for minutes.
-pub async fn serve_connection<S>(stream: S, version: HttpVersion, connection: Arc<HttpConnection>)
-where
+pub async fn serve_connection<S>(
+    stream: S,
+    version: HttpVersion,
+    connection: Arc<AcceptedHttpConnection>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let timers = connection.shared.timers;

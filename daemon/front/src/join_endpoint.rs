@@ -4,7 +4,7 @@
 //! the master handles the request, so that wrong tokens are counted and throttled in one place.
 //! Other nodes redirect to the master. Called by `request_router`.
 
-use super::http_connection::HttpConnection;
+use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::request_body;
 use super::request_metadata::request_facts;
@@ -20,7 +20,7 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// Answers one request to join.
 pub async fn handle_join(
-    connection: &Arc<HttpConnection>,
+    connection: &Arc<AcceptedHttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
 ) -> HttpResponse {

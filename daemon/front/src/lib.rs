@@ -191,7 +191,7 @@ impl ApiServer {
         listener: TcpListener,
         tls: Arc<ClientListenerTlsConfig>,
     ) -> ListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerService::Tls(tls))
+        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Tls(tls))
     }
 
     /// Serves only the file buckets on `listener`, without the prefix `/files`. Clients of Exasol's
@@ -201,19 +201,19 @@ impl ApiServer {
         listener: TcpListener,
         tls: Arc<ClientListenerTlsConfig>,
     ) -> ListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerService::BucketFs(tls))
+        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::BucketFs(tls))
     }
 
     /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound
     /// to a loopback address.
     pub fn serve_metrics(&self, listener: TcpListener) -> ListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerService::Metrics)
+        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Metrics)
     }
 
     fn spawn_accept_loop(
         &self,
         listener: TcpListener,
-        kind: tcp_listener::TcpListenerService,
+        kind: tcp_listener::TcpListenerKind,
     ) -> ListenerHandle {
         let close = self.shared.drain.new_listener_close_token();
         let work =

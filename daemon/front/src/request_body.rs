@@ -24,7 +24,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A request body, with the permit that counts it against the memory limit for all bodies.
 #[derive(Debug)]
-pub struct BufferedBody {
+pub struct BufferedHttpRequestBody {
     pub bytes: Vec<u8>,
     _permit: RequestBodyMemoryPermit,
 }
@@ -70,7 +70,7 @@ pub async fn read_body(
     parts: &mut Parts,
     max: usize,
     admission: &Arc<ApiConnectionLimiter>,
-) -> Result<BufferedBody, RequestBodyReadError> {
+) -> Result<BufferedHttpRequestBody, RequestBodyReadError> {
     let length = content_length(&parts.headers).unwrap_or(0);
     if length > max {
         return Err(RequestBodyReadError::TooLarge);
@@ -104,7 +104,7 @@ pub async fn read_body(
     tokio::time::timeout(BODY_READ, reading)
         .await
         .map_err(|_late| RequestBodyReadError::TimedOut)??;
-    Ok(BufferedBody { bytes, _permit: permit })
+    Ok(BufferedHttpRequestBody { bytes, _permit: permit })
 }
 
 pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, RequestBodyReadError> {

@@ -5,7 +5,7 @@
 //! that cannot be parsed counts as wrong credentials rather than missing ones.
 //! [`basic_challenge_response`] tells a refused client how to log in.
 
-use super::http_connection::HttpRemoteEndpoint;
+use super::http_connection::HttpClientTransportIdentity;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
 use super::service_trait::RequestCredentials;
@@ -17,7 +17,7 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-pub enum CredentialExtractionResult {
+pub enum HttpCredentialParseResult {
     /// The request has no credentials.
     None,
     /// The credentials cannot be parsed. The response is the same as for a wrong password.
@@ -29,27 +29,24 @@ pub enum CredentialExtractionResult {
 /// Extracts the unverified credentials of a request.
 pub fn extract_credentials(
     headers: &HeaderMap,
-    peer: &HttpRemoteEndpoint,
-) -> CredentialExtractionResult {
-    if let HttpRemoteEndpoint::Unix { uid, pid } = peer {
+    peer: &HttpClientTransportIdentity,
+) -> HttpCredentialParseResult {
+    if let HttpClientTransportIdentity::Unix { uid, pid } = peer {
         // The kernel identifies a unix peer. Ignore the header, which could only impersonate
         // another user.
-        return CredentialExtractionResult::Login(RequestCredentials::Unix {
-            uid: *uid,
-            pid: *pid,
-        });
+        return HttpCredentialParseResult::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
         return parse_authorization(header.as_bytes())
-            .map_or(CredentialExtractionResult::Malformed, CredentialExtractionResult::Login);
+            .map_or(HttpCredentialParseResult::Malformed, HttpCredentialParseResult::Login);
     }
     match peer {
-        HttpRemoteEndpoint::Tcp { certificate: Some(certificate), .. } => {
-            CredentialExtractionResult::Login(RequestCredentials::Certificate(Arc::clone(
+        HttpClientTransportIdentity::Tcp { certificate: Some(certificate), .. } => {
+            HttpCredentialParseResult::Login(RequestCredentials::Certificate(Arc::clone(
                 certificate,
             )))
         }
-        _ => CredentialExtractionResult::None,
+        _ => HttpCredentialParseResult::None,
     }
 }
 

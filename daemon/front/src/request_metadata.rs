@@ -1,7 +1,7 @@
 //! The details of an HTTP request that a job's record stores: allow-listed headers, the path
 //! without its query, and the login's scheme and user. No secret is among them.
 
-use super::http_connection::HttpRemoteEndpoint;
+use super::http_connection::HttpClientTransportIdentity;
 use super::request_credentials;
 use super::service_trait::AuthenticatedCaller;
 use http::HeaderMap;
@@ -20,7 +20,7 @@ const RECORDED_HEADERS: [&str; 5] =
 pub fn request_facts(
     protocol: &str,
     parts: &Parts,
-    peer: &HttpRemoteEndpoint,
+    peer: &HttpClientTransportIdentity,
     node_id: u32,
     caller: Option<&AuthenticatedCaller>,
     body_bytes: usize,
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_login_in_front_of_the_host_is_not_kept() {
-        let peer = HttpRemoteEndpoint::Unix { uid: 0, pid: 1 };
+        let peer = HttpClientTransportIdentity::Unix { uid: 0, pid: 1 };
         let host = |request: http::request::Builder| {
             let (parts, ()) = request.body(()).expect("a request").into_parts();
             request_facts("json-rpc", &parts, &peer, 11, None, 0).headers.remove("host")

@@ -10,13 +10,13 @@
 
 use super::api_v1;
 use super::bucket_endpoint;
-use super::http_connection::{HttpConnection, HttpConnectionRole};
+use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
 use super::origin_check;
-use super::request_body::{self, BufferedBody, RequestBodyReadError};
+use super::request_body::{self, BufferedHttpRequestBody, RequestBodyReadError};
 use super::request_credentials::{
-    CredentialExtractionResult, basic_challenge_response, extract_credentials,
+    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
 use super::rpc_body::AnyProtocolRpcRequest;
@@ -99,7 +99,7 @@ impl HttpEndpointKind {
 
 /// Answers one request.
 pub async fn handle_request(
-    connection: &Arc<HttpConnection>,
+    connection: &Arc<AcceptedHttpConnection>,
     request: Request<Incoming>,
 ) -> HttpResponse {
     let origin = request.headers().get(ORIGIN).cloned();
@@ -137,20 +137,20 @@ pub(super) async fn discard_body_and_respond(
 
 /// The endpoint at this path, if this port serves it.
 fn find_endpoint(
-    scope: HttpConnectionRole,
+    scope: HttpConnectionEndpointScope,
     path: &str,
     has_console: impl Fn() -> bool,
 ) -> Option<HttpEndpointKind> {
     HttpEndpointKind::from_path(path).filter(|found| match found {
         HttpEndpointKind::Metrics => true,
-        _ if scope == HttpConnectionRole::Metrics => false,
+        _ if scope == HttpConnectionEndpointScope::Metrics => false,
         HttpEndpointKind::Console(_) | HttpEndpointKind::ConsoleRpc => has_console(),
         _ => true,
     })
 }
 
 async fn route_request(
-    connection: &Arc<HttpConnection>,
+    connection: &Arc<AcceptedHttpConnection>,
     parts: Parts,
     body: Incoming,
 ) -> HttpResponse {
@@ -168,7 +168,7 @@ async fn route_request(
         )
         .await;
     };
-    if connection.role == HttpConnectionRole::Join && found != HttpEndpointKind::Join {
+    if connection.role == HttpConnectionEndpointScope::Join && found != HttpEndpointKind::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
         return discard_body_and_respond(&parts, body, http_response::forbidden(line)).await;
     }
@@ -217,12 +217,12 @@ async fn route_request(
     }
 }
 
-async fn handle_metrics(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
+async fn handle_metrics(connection: &AcceptedHttpConnection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    if connection.role == HttpConnectionRole::Metrics {
+    if connection.role == HttpConnectionEndpointScope::Metrics {
         return status_endpoints::metrics_response(service, None, &parts.headers);
     }
-    let CredentialExtractionResult::Login(credentials) =
+    let HttpCredentialParseResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(parts);
@@ -239,7 +239,7 @@ async fn handle_metrics(connection: &HttpConnection, parts: &Parts) -> HttpRespo
 ///
 /// The HTTP response for the failed login.
 pub(super) async fn authenticate(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
     credentials: RequestCredentials,
 ) -> Result<Arc<AuthenticatedCaller>, HttpResponse> {
@@ -261,7 +261,7 @@ pub(super) async fn authenticate(
 /// forward it. The call has not been proposed to raft at that point. Calls on the unix socket are
 /// never redirected.
 pub(super) fn redirect_if_master_required(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
     class: RpcMethodPlacement,
     scheme: &str,
@@ -290,10 +290,10 @@ pub(super) fn redirect_if_master_required(
 }
 
 fn extract_rpc_credentials(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
     endpoint: HttpEndpointKind,
-) -> CredentialExtractionResult {
+) -> HttpCredentialParseResult {
     match endpoint {
         HttpEndpointKind::ConsoleRpc => web_console::extract_session_credentials(
             &parts.headers,
@@ -304,7 +304,7 @@ fn extract_rpc_credentials(
 }
 
 async fn handle_rpc(
-    connection: &Arc<HttpConnection>,
+    connection: &Arc<AcceptedHttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
     endpoint: HttpEndpointKind,
@@ -319,11 +319,11 @@ async fn handle_rpc(
     }
     let claim = extract_rpc_credentials(connection, &parts, endpoint);
     let max = match claim {
-        CredentialExtractionResult::Malformed => {
+        HttpCredentialParseResult::Malformed => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
-        CredentialExtractionResult::None => BODY_BYTES_BEFORE_LOGIN,
-        CredentialExtractionResult::Login(_) => BODY_BYTES_MAX,
+        HttpCredentialParseResult::None => BODY_BYTES_BEFORE_LOGIN,
+        HttpCredentialParseResult::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
     let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
@@ -340,7 +340,7 @@ async fn handle_rpc(
                 | RequestBodyReadError::TimedOut
                 | RequestBodyReadError::Broken(_),
             ),
-            CredentialExtractionResult::None,
+            HttpCredentialParseResult::None,
         ) => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
@@ -350,12 +350,12 @@ async fn handle_rpc(
         // If TLS requires client certificates, even a caller who logs in by password must present
         // one. For a login call, therefore ignore a certificate that names no cluster user or node,
         // and let the call's arguments authenticate the caller.
-        CredentialExtractionResult::Login(RequestCredentials::Certificate(own))
+        HttpCredentialParseResult::Login(RequestCredentials::Certificate(own))
             if message.is_login_exempt_call() && lacks_cluster_identity_uri(&own) =>
         {
             None
         }
-        CredentialExtractionResult::Login(credentials) => Some(credentials),
+        HttpCredentialParseResult::Login(credentials) => Some(credentials),
         _ if message.is_login_exempt_call() => None,
         _ => return basic_challenge_response(&parts),
     };
@@ -384,9 +384,9 @@ fn lacks_cluster_identity_uri(certificate: &ClientCertificate) -> bool {
 }
 
 fn parse_rpc_body(
-    body: &BufferedBody,
+    body: &BufferedHttpRequestBody,
     endpoint: HttpEndpointKind,
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
 ) -> AnyProtocolRpcRequest {
     match endpoint {
         HttpEndpointKind::Rest => {
@@ -424,7 +424,7 @@ pub(super) async fn body_error_response(
 }
 
 async fn run_rpc_message(
-    connection: &Arc<HttpConnection>,
+    connection: &Arc<AcceptedHttpConnection>,
     parts: &Parts,
     message: AnyProtocolRpcRequest,
     class: RpcMethodPlacement,

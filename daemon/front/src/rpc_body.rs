@@ -17,7 +17,7 @@ pub enum AnyProtocolRpcRequest {
     /// XML-RPC.
     Xml(xmlrpc::ParsedXmlRpcCall),
     /// A request in one of the two formats of `/rest`.
-    Rest(confd_rest::ParsedRestRequest),
+    Rest(confd_rest::ParsedLegacyConfdRestBody),
 }
 
 impl AnyProtocolRpcRequest {

@@ -6,7 +6,7 @@
 
 use super::ApiServerSharedState;
 use super::call_memory_limit::CallMemoryGuard;
-use super::http_connection::HttpConnection;
+use super::http_connection::AcceptedHttpConnection;
 use super::http_response::ResponseBody;
 use super::service_trait::{
     AuthenticatedCaller, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
@@ -110,7 +110,7 @@ fn extract_multicall_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
 impl RequestContext {
     /// The context of one HTTP request.
     pub fn new(
-        connection: &HttpConnection,
+        connection: &AcceptedHttpConnection,
         caller: Option<Arc<AuthenticatedCaller>>,
         facts: Arc<RequestFacts>,
     ) -> RequestContext {

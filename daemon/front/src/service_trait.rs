@@ -5,7 +5,10 @@
 //! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait
 //! once, and tests use a small double. This module holds only declarations.
 
-use super::bucket_request::{BucketHttpError, BucketReply, BucketRequest, UploadBody};
+use super::bucket_request::{
+    BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
+    IncomingFileBucketHttpRequest,
+};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http::StatusCode;
@@ -335,10 +338,12 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// Serves an HTTP request to the file buckets. Only an upload reads `body`.
     fn handle_bucket_request<'a>(
         &self,
-        _request: BucketRequest,
-        _body: &'a mut UploadBody,
-    ) -> BoxFuture<'a, Result<BucketReply, BucketHttpError>> {
-        Box::pin(async { Err(BucketHttpError::unavailable("this node serves no files")) })
+        _request: IncomingFileBucketHttpRequest,
+        _body: &'a mut IncomingBucketUploadBody,
+    ) -> BoxFuture<'a, Result<BucketHttpReply, BucketEndpointErrorResponse>> {
+        Box::pin(async {
+            Err(BucketEndpointErrorResponse::unavailable("this node serves no files"))
+        })
     }
 
     /// The master of the newest term this node knows.

@@ -6,7 +6,8 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpConnectionRole, HttpRemoteEndpoint, HttpVersion, serve_connection,
+    AcceptedHttpConnection, HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
+    serve_connection,
 };
 use super::tls_config::ClientListenerTlsConfig;
 use super::tls_handshake::{
@@ -24,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub(super) enum TcpListenerService {
+pub(super) enum TcpListenerKind {
     /// The full API over TLS.
     Tls(Arc<ClientListenerTlsConfig>),
     /// Serves only the file buckets, over TLS.
@@ -36,7 +37,7 @@ pub(super) enum TcpListenerService {
 /// Accepts TCP connections until `close` is cancelled.
 pub(super) async fn accept_loop(
     listener: TcpListener,
-    kind: TcpListenerService,
+    kind: TcpListenerKind,
     shared: Arc<ApiServerSharedState>,
     close: CancellationToken,
 ) {
@@ -72,13 +73,13 @@ enum ConnectionPermit {
 }
 
 fn try_acquire_connection_permit(
-    kind: &TcpListenerService,
+    kind: &TcpListenerKind,
     shared: &ApiServerSharedState,
 ) -> Option<ConnectionPermit> {
     if let Some(permit) = shared.admission.try_acquire_connection() {
         return Some(ConnectionPermit::Client(permit));
     }
-    let takes_peers = matches!(kind, TcpListenerService::Tls(_)) && shared.peers.get().is_some();
+    let takes_peers = matches!(kind, TcpListenerKind::Tls(_)) && shared.peers.get().is_some();
     let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_only_slot()).flatten();
     peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
 }
@@ -86,7 +87,7 @@ fn try_acquire_connection_permit(
 fn admit_tcp_connection(
     stream: TcpStream,
     address: SocketAddr,
-    kind: &TcpListenerService,
+    kind: &TcpListenerKind,
     shared: &Arc<ApiServerSharedState>,
 ) {
     let Some(slot) = try_acquire_connection_permit(kind, shared) else {
@@ -99,20 +100,32 @@ fn admit_tcp_connection(
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
         match (kind, slot) {
-            (TcpListenerService::Tls(tls), slot) => {
-                serve_tls(stream, address, (&tls, HttpConnectionRole::Rpc), shared, slot).await;
-            }
-            (TcpListenerService::BucketFs(tls), slot) => {
-                serve_tls(stream, address, (&tls, HttpConnectionRole::BucketFs), shared, slot)
+            (TcpListenerKind::Tls(tls), slot) => {
+                serve_tls(stream, address, (&tls, HttpConnectionEndpointScope::Rpc), shared, slot)
                     .await;
             }
-            (TcpListenerService::Metrics, ConnectionPermit::Client(permit)) => {
-                let peer = HttpRemoteEndpoint::Tcp { address, tls: None, certificate: None };
-                let connection =
-                    HttpConnection { shared, peer, role: HttpConnectionRole::Metrics, permit };
+            (TcpListenerKind::BucketFs(tls), slot) => {
+                serve_tls(
+                    stream,
+                    address,
+                    (&tls, HttpConnectionEndpointScope::BucketFs),
+                    shared,
+                    slot,
+                )
+                .await;
+            }
+            (TcpListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
+                let peer =
+                    HttpClientTransportIdentity::Tcp { address, tls: None, certificate: None };
+                let connection = AcceptedHttpConnection {
+                    shared,
+                    peer,
+                    role: HttpConnectionEndpointScope::Metrics,
+                    permit,
+                };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
-            (TcpListenerService::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
+            (TcpListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
         }
     });
 }
@@ -136,7 +149,7 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionRole),
+    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionEndpointScope),
     shared: Arc<ApiServerSharedState>,
     slot: ConnectionPermit,
 ) {
@@ -149,7 +162,7 @@ async fn serve_tls(
     match (outcome, slot) {
         (Ok(TlsHandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
-            let connection = HttpConnection { shared, peer, role, permit };
+            let connection = AcceptedHttpConnection { shared, peer, role, permit };
             serve_connection(stream, version, Arc::new(connection)).await;
         }
         (Ok(_) | Err(ApiTlsHandshakeError::Disconnected | ApiTlsHandshakeError::Plain), _) => {}

@@ -6,7 +6,9 @@
 //! `tcp_listener`.
 
 use super::ApiServerSharedState;
-use super::http_connection::{HttpConnectionRole, HttpRemoteEndpoint, HttpVersion};
+use super::http_connection::{
+    HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
+};
 use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
@@ -69,9 +71,9 @@ pub struct TlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: HttpVersion,
-    pub role: HttpConnectionRole,
+    pub role: HttpConnectionEndpointScope,
     /// The client at the other end of the connection.
-    pub peer: HttpRemoteEndpoint,
+    pub peer: HttpClientTransportIdentity,
 }
 
 #[derive(Debug)]
@@ -100,7 +102,7 @@ pub trait PeerAcceptor: Send + Sync + 'static {
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionRole),
+    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionEndpointScope),
     shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
 ) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
@@ -121,7 +123,7 @@ pub async fn accept_tls_connection(
         // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
         // The resulting `no_application_protocol` alert tells the peer that this port accepts no
         // peers.
-        match shared.peers.get().filter(|_| scope == HttpConnectionRole::Rpc) {
+        match shared.peers.get().filter(|_| scope == HttpConnectionEndpointScope::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
                 return Ok(TlsHandshakeOutcome::Peer);
@@ -148,9 +150,9 @@ async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &ClientListenerTlsConfig,
-    scope: HttpConnectionRole,
+    scope: HttpConnectionEndpointScope,
 ) -> Result<TlsConnection, ApiTlsHandshakeError> {
-    let joins = scope == HttpConnectionRole::Rpc && offers_alpn(&hello, ALPN_JOIN);
+    let joins = scope == HttpConnectionEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
     let stream =
         hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
@@ -161,7 +163,7 @@ async fn complete_handshake(
     // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
-            HttpConnectionRole::Join
+            HttpConnectionEndpointScope::Join
         }
         _ => scope,
     };
@@ -178,7 +180,7 @@ async fn complete_handshake(
             .unwrap_or_default(),
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
-    let peer = HttpRemoteEndpoint::Tcp { address, tls: Some(facts), certificate };
+    let peer = HttpClientTransportIdentity::Tcp { address, tls: Some(facts), certificate };
     Ok(TlsConnection { stream, version, role, peer })
 }
 

@@ -5,7 +5,8 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpConnection, HttpConnectionRole, HttpRemoteEndpoint, HttpVersion, serve_connection,
+    AcceptedHttpConnection, HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
+    serve_connection,
 };
 use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
@@ -106,7 +107,7 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
         return;
     };
     let peer = match stream.peer_cred() {
-        Ok(credentials) => HttpRemoteEndpoint::Unix {
+        Ok(credentials) => HttpClientTransportIdentity::Unix {
             uid: credentials.uid(),
             pid: credentials.pid().unwrap_or_default(),
         },
@@ -115,8 +116,12 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
             return;
         }
     };
-    let connection =
-        HttpConnection { shared: Arc::clone(shared), peer, role: HttpConnectionRole::Rpc, permit };
+    let connection = AcceptedHttpConnection {
+        shared: Arc::clone(shared),
+        peer,
+        role: HttpConnectionEndpointScope::Rpc,
+        permit,
+    };
     shared.drain.spawn_connection(serve_connection(
         stream,
         HttpVersion::Http1,

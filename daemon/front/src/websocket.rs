@@ -7,14 +7,14 @@
 //! differences from jsonrpsee's own server. Called by `request_router`.
 
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
-use super::http_connection::HttpConnection;
+use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::jsonrpc;
 use super::method_table::{
     SerializedJsonRpcResponse, WebSocketSubscriber, error_reply, login_ended_error,
 };
 use super::request_credentials::{
-    CredentialExtractionResult, basic_challenge_response, extract_credentials,
+    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
 use super::request_router::{authenticate, redirect_if_master_required};
@@ -59,8 +59,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 type WebSocketByteStream = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Handles the upgrade request and spawns the session's task.
-pub async fn handle_upgrade(connection: &Arc<HttpConnection>, parts: Parts) -> HttpResponse {
-    let CredentialExtractionResult::Login(credentials) =
+pub async fn handle_upgrade(
+    connection: &Arc<AcceptedHttpConnection>,
+    parts: Parts,
+) -> HttpResponse {
+    let HttpCredentialParseResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(&parts);
@@ -100,7 +103,7 @@ pub async fn handle_upgrade(connection: &Arc<HttpConnection>, parts: Parts) -> H
 }
 
 struct WebSocketSession {
-    connection: Arc<HttpConnection>,
+    connection: Arc<AcceptedHttpConnection>,
     caller: Arc<AuthenticatedCaller>,
     facts: RequestFacts,
     subscriber: WebSocketSubscriber,
@@ -130,7 +133,7 @@ enum WebSocketCloseReason {
 async fn serve_websocket(
     upgraded: Upgraded,
     server: Server,
-    connection: Arc<HttpConnection>,
+    connection: Arc<AcceptedHttpConnection>,
     caller: Arc<AuthenticatedCaller>,
     facts: RequestFacts,
 ) {

@@ -19,23 +19,28 @@ use tiebeamd_store::durable_file::{self, sync_folder_io};
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a command's journal file.
-pub type JournalLine = tiebeam_executor::command_journal::JournalLine<ProcessIdentity>;
+pub type CommandJournalLine =
+    tiebeam_executor::command_journal::CommandJournalLine<ProcessIdentity>;
 pub type JournalSummary = tiebeam_executor::command_journal::CommandJournalSummary<ProcessIdentity>;
 
 /// The directory that holds one command's journal and output files.
 #[derive(Clone, Debug)]
-pub struct CommandDir {
+pub struct CommandJournalDir {
     /// `<journal>/<job>/<key>`.
     pub folder: PathBuf,
 }
 
-impl CommandDir {
+impl CommandJournalDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
     /// [`CommandRunnerError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
     /// characters of `a-z 0-9 . _ -`, not all of them dots.
-    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, CommandRunnerError> {
+    pub fn new(
+        journal: &Path,
+        job: &str,
+        key: &str,
+    ) -> Result<CommandJournalDir, CommandRunnerError> {
         if !is_job_id(job) {
             return Err(CommandRunnerError::BadName { what: "job id", text: truncate_name(job) });
         }
@@ -45,7 +50,7 @@ impl CommandDir {
                 text: truncate_name(key),
             });
         }
-        Ok(CommandDir { folder: journal.join(job).join(key) })
+        Ok(CommandJournalDir { folder: journal.join(job).join(key) })
     }
 
     /// Creates the directory durably, if it does not exist.
@@ -129,7 +134,7 @@ pub struct LockedCommandJournal {
 impl LockedCommandJournal {
     /// Locks and reads a command's journal. Its directory must exist. Blocks while the daemon or
     /// the shim holds the lock.
-    pub fn lock(dir: &CommandDir) -> Result<LockedCommandJournal, CommandRunnerError> {
+    pub fn lock(dir: &CommandJournalDir) -> Result<LockedCommandJournal, CommandRunnerError> {
         let path = dir.journal_path();
         let mut file = OpenOptions::new()
             .read(true)
@@ -146,7 +151,7 @@ impl LockedCommandJournal {
 
     /// Appends a line and syncs it, so that it survives a power cut. On error the file is left
     /// unchanged.
-    pub fn append(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
+    pub fn append(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
         self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Remove the unsynced line, so that a later reader does not mistake it for a durable
@@ -169,12 +174,12 @@ impl LockedCommandJournal {
     }
 
     /// Appends a line without syncing. The line survives a process crash, but not a power cut.
-    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
+    pub fn append_unsynced(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
         self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         self.apply_appended_line(line)
     }
 
-    fn write(&mut self, line: &JournalLine) -> io::Result<()> {
+    fn write(&mut self, line: &CommandJournalLine) -> io::Result<()> {
         let bytes = tiebeam_executor::command_journal::encode_journal_line(line)
             .map_err(io::Error::other)?;
         if self.file.metadata()?.len() != self.valid_len {
@@ -187,7 +192,7 @@ impl LockedCommandJournal {
         Ok(())
     }
 
-    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
+    fn apply_appended_line(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
         let length = self
             .file
             .metadata()
@@ -251,21 +256,26 @@ fn truncate_name(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn intent(nonce: &str) -> JournalLine {
-        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: String::new(), at_us: 1 }
+    fn intent(nonce: &str) -> CommandJournalLine {
+        CommandJournalLine::Intent {
+            nonce: nonce.into(),
+            epoch: 3,
+            digest: String::new(),
+            at_us: 1,
+        }
     }
 
     #[test]
     fn names_that_are_no_safe_folders_are_refused() {
         let journal = Path::new("/j");
         for job in ["", "11", "11.", ".1", "11.1.1", "../1.1", "11.1/..", "a.1", "11.v7", "1 .1"] {
-            assert!(CommandDir::new(journal, job, "k").is_err(), "{job:?}");
+            assert!(CommandJournalDir::new(journal, job, "k").is_err(), "{job:?}");
         }
         let long = "k".repeat(65);
         for key in ["", ".", "..", "...", "a/b", "A", "a b", "a\0", "ä", long.as_str()] {
-            assert!(CommandDir::new(journal, "11.1", key).is_err(), "{key:?}");
+            assert!(CommandJournalDir::new(journal, "11.1", key).is_err(), "{key:?}");
         }
-        let dir = CommandDir::new(journal, "11.48213", "node-11.run_2").unwrap();
+        let dir = CommandJournalDir::new(journal, "11.48213", "node-11.run_2").unwrap();
         assert_eq!(dir.folder, Path::new("/j/11.48213/node-11.run_2"));
     }
 
@@ -274,14 +284,14 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-journal-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
+        let dir = CommandJournalDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
         LockedCommandJournal::lock(&dir).unwrap().append(intent("a")).unwrap();
         let mut file = OpenOptions::new().append(true).open(dir.journal_path()).unwrap();
         file.write_all(b"0000 {\"line\":\"refu").unwrap();
         let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         assert!(journal.summary.is_attempt_pending("a"));
-        journal.append(JournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
+        journal.append(CommandJournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
         let summary = dir.read_summary().unwrap();
         assert_eq!((summary.intent, summary.damaged), (None, 0));
         fs::remove_dir_all(&folder).unwrap();
@@ -292,7 +302,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-unsynced-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
+        let dir = CommandJournalDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
         let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         // After the rename, syncing the directory under its old path fails.

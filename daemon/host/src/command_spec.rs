@@ -2,15 +2,15 @@
 //! shim (its supervisor process).
 //!
 //! Each stage gets only the data that it needs. The agent passes a [`CommandStartRequest`] with its
-//! [`CommandSpec`]. The shim gets a `CommandSupervisorRequest`. The shim's child, which executes
-//! the program, gets only the `LaunchSpec` from that request.
+//! [`ProcessSpawnSpec`]. The shim gets a `CommandSupervisorRequest`. The shim's child, which
+//! executes the program, gets only the `CommandProcessLaunchSpec` from that request.
 //!
 //! This module also defines the frame that is sent to the shim's standard input. Arguments,
 //! environment and secrets reach the shim only in that frame, never in a command line, an
 //! environment or a file.
 
 use super::CommandRunnerError;
-use super::sandbox::PluginSandboxSpec;
+use super::plugin_sandbox::PluginSandboxSpec;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -19,11 +19,11 @@ use std::{
 };
 pub use tiebeam_executor::command_result::{
     CommandExitDetails, CommandFenceResult, CommandOutcomeKind, CommandResultAndOutput,
-    CommandState,
+    NodeCommandProcessState,
 };
 use zeroize::Zeroizing;
 
-/// Default of [`CommandSpec::output_bytes_max`].
+/// Default of [`ProcessSpawnSpec::output_bytes_max`].
 pub const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// Default time between SIGTERM and SIGKILL, microseconds.
 pub const STOP_GRACE_US: u64 = 10_000_000;
@@ -35,7 +35,7 @@ pub const STDIN_BYTES_MAX: usize = 4 << 20;
 const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone)]
-pub struct CommandSpec {
+pub struct ProcessSpawnSpec {
     /// The program (an absolute path, or a name to be found on the search path) and arguments.
     pub argv: Vec<String>,
     /// Environment variables, in addition to PATH, LANG, HOME, USER and LOGNAME.
@@ -64,10 +64,10 @@ pub struct CommandSpec {
     pub sandbox: Option<PluginSandboxSpec>,
 }
 
-impl CommandSpec {
+impl ProcessSpawnSpec {
     /// A command without input, environment, timeout or secrets.
-    pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> CommandSpec {
-        CommandSpec {
+    pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> ProcessSpawnSpec {
+        ProcessSpawnSpec {
             argv: argv.into_iter().map(Into::into).collect(),
             env: BTreeMap::new(),
             cwd: None,
@@ -110,10 +110,10 @@ impl CommandSpec {
     }
 }
 
-impl std::fmt::Debug for CommandSpec {
+impl std::fmt::Debug for ProcessSpawnSpec {
     /// Omits arguments and environment, because they may contain secrets.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("CommandSpec")
+        out.debug_struct("ProcessSpawnSpec")
             .field("program", &self.argv.first())
             .field("user", &self.user)
             .finish_non_exhaustive()
@@ -148,7 +148,7 @@ pub struct CommandStartRequest {
     /// a different digest is an error.
     pub digest: String,
     pub origin: CommandProgramOrigin,
-    pub spec: CommandSpec,
+    pub spec: ProcessSpawnSpec,
 }
 
 /// The OS user whose rights a program gets.
@@ -163,7 +163,7 @@ pub(crate) struct OsAccount {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct LaunchSpec {
+pub(crate) struct CommandProcessLaunchSpec {
     pub program: PathBuf,
     pub argv: Vec<String>,
     pub env: BTreeMap<String, String>,
@@ -181,7 +181,7 @@ pub(crate) struct LaunchSpec {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CommandSupervisorRequest {
-    pub launch: LaunchSpec,
+    pub launch: CommandProcessLaunchSpec,
     pub timeout_us: Option<u64>,
     pub grace_us: u64,
     pub output_bytes_max: u64,
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_spec_shows_no_argument_and_no_environment() {
-        let mut spec = CommandSpec::new(["/bin/login", "hunter2"]);
+        let mut spec = ProcessSpawnSpec::new(["/bin/login", "hunter2"]);
         spec.env.insert("TOKEN".into(), "hunter3".into());
         spec.stdin = Zeroizing::new(b"hunter4".to_vec());
         let text = format!("{spec:?}");
@@ -258,9 +258,9 @@ mod tests {
 
     #[test]
     fn invalid_specs_fail_validation() {
-        assert!(CommandSpec::new([""; 0]).validate().is_err());
-        assert!(CommandSpec::new(["/bin/ls", "a\0b"]).validate().is_err());
-        let mut spec = CommandSpec::new(["/bin/ls"]);
+        assert!(ProcessSpawnSpec::new([""; 0]).validate().is_err());
+        assert!(ProcessSpawnSpec::new(["/bin/ls", "a\0b"]).validate().is_err());
+        let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
         spec.env.insert("A=B".into(), "c".into());
         assert!(spec.validate().is_err());
         spec.env.clear();

@@ -5,9 +5,11 @@
 //! it for every status query. It starts no process.
 
 use super::{
-    CommandOutcomeKind, CommandResultAndOutput, CommandRunnerError, CommandState,
-    LocalCommandRunnerInner,
-    command_journal::{CommandDir, JournalLine, JournalSummary, LockedCommandJournal},
+    CommandOutcomeKind, CommandResultAndOutput, CommandRunnerError, LocalCommandRunnerInner,
+    NodeCommandProcessState,
+    command_journal::{
+        CommandJournalDir, CommandJournalLine, JournalSummary, LockedCommandJournal,
+    },
     command_spec::CommandExitDetails,
     output_capture::read_excerpt,
     process_tree::ProcessTree,
@@ -26,8 +28,8 @@ use tiebeamd_store::durable_file::sync_folder_io;
 /// kills the leftover processes and appends a `lost` line to the journal.
 pub(super) fn resolve_command_state(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
-) -> Result<CommandState, CommandRunnerError> {
+    dir: &CommandJournalDir,
+) -> Result<NodeCommandProcessState, CommandRunnerError> {
     let summary = dir.read_summary()?;
     if let Some(state) = state_from_journal(inner, dir, &summary)? {
         return Ok(state);
@@ -38,27 +40,30 @@ pub(super) fn resolve_command_state(
         return Ok(state);
     }
     let evidence = kill_leftover_processes(&journal.summary);
-    journal.append(JournalLine::Lost { evidence: evidence.clone(), at_us: wall_clock_us() })?;
-    Ok(CommandState::Unknown { evidence })
+    journal
+        .append(CommandJournalLine::Lost { evidence: evidence.clone(), at_us: wall_clock_us() })?;
+    Ok(NodeCommandProcessState::Unknown { evidence })
 }
 
 /// The command's state according to its journal. Returns `None` if the shim (the command's
 /// supervisor process) has exited without a result and the journal has no `lost` line yet.
 fn state_from_journal(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     summary: &JournalSummary,
-) -> Result<Option<CommandState>, CommandRunnerError> {
+) -> Result<Option<NodeCommandProcessState>, CommandRunnerError> {
     Ok(Some(match summary.status(ProcessIdentity::is_running) {
         CommandJournalStatus::Vanished => return Ok(None),
-        CommandJournalStatus::NotStarted => CommandState::NotStarted,
-        CommandJournalStatus::Starting => CommandState::Starting,
-        CommandJournalStatus::Running => CommandState::Running,
+        CommandJournalStatus::NotStarted => NodeCommandProcessState::NotStarted,
+        CommandJournalStatus::Starting => NodeCommandProcessState::Starting,
+        CommandJournalStatus::Running => NodeCommandProcessState::Running,
         CommandJournalStatus::Ended(end) => {
-            CommandState::Ended(build_command_result(inner, dir, summary, end)?.into())
+            NodeCommandProcessState::Ended(build_command_result(inner, dir, summary, end)?.into())
         }
-        CommandJournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
-        CommandJournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
+        CommandJournalStatus::Unknown(evidence) => NodeCommandProcessState::Unknown { evidence },
+        CommandJournalStatus::Refused(why) => {
+            NodeCommandProcessState::Refused { why: why.to_owned() }
+        }
     }))
 }
 
@@ -93,7 +98,7 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
 /// Builds the result of a command whose outcome is unknown, from `evidence` and the captured
 /// output.
 pub(super) fn build_indeterminate_result(
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     evidence: String,
 ) -> Result<CommandResultAndOutput, CommandRunnerError> {
     let path = dir.output_path();
@@ -112,7 +117,7 @@ pub(super) fn build_indeterminate_result(
 
 /// Marks a start attempt as void in the journal if no shim (the command's supervisor process) has
 /// claimed the attempt. Call this only for attempts that were made before this daemon started.
-pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandRunnerError> {
+pub(super) fn void_orphaned_attempt(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
     }
@@ -120,7 +125,7 @@ pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandRunne
     match journal.summary.orphaned_attempt_nonce().map(str::to_owned) {
         Some(nonce) => {
             let why = "the daemon ended before the shim began".to_owned();
-            journal.append(JournalLine::Void { nonce, why })
+            journal.append(CommandJournalLine::Void { nonce, why })
         }
         None => Ok(()),
     }
@@ -129,7 +134,7 @@ pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandRunne
 /// Builds the command's result with an excerpt of its output. A long output becomes a blob.
 fn build_command_result(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     summary: &JournalSummary,
     end: &CommandExitDetails,
 ) -> Result<CommandResultAndOutput, CommandRunnerError> {
@@ -181,7 +186,7 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
 /// it is a blob. The shim has already synced the file. Idempotent.
 fn move_output_to_blobs(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     end: &CommandExitDetails,
 ) -> Result<(PathBuf, bool), CommandRunnerError> {
     let own = dir.output_path();
@@ -220,7 +225,7 @@ mod tests {
             LocalCommandRunner::open(data.path(), "/none".into(), NodeCommandPolicy::default())
                 .unwrap();
         let end_flags = |key: &str, kept: &[u8], output_bytes: usize| {
-            let dir = CommandDir::new(&data.path().join("journal"), "11.1", key).unwrap();
+            let dir = CommandJournalDir::new(&data.path().join("journal"), "11.1", key).unwrap();
             dir.create().unwrap();
             fs::write(dir.output_path(), kept).unwrap();
             let digest = tiebeam_proto::canonical::hex(&Sha256::digest(kept));
@@ -237,11 +242,11 @@ mod tests {
             };
             LockedCommandJournal::lock(&dir)
                 .unwrap()
-                .append(JournalLine::Ended(Box::new(end)))
+                .append(CommandJournalLine::Ended(Box::new(end)))
                 .unwrap();
             let first = resolve_command_state(&host.inner, &dir).unwrap();
             assert_eq!(resolve_command_state(&host.inner, &dir).unwrap(), first, "asked again");
-            let CommandState::Ended(end) = &first else { panic!("{first:?}") };
+            let NodeCommandProcessState::Ended(end) = &first else { panic!("{first:?}") };
             assert_eq!(
                 end.blob,
                 host.blobs().read_chunk(&digest, 0).is_ok_and(|blob| blob == kept)

@@ -6,7 +6,7 @@
 
 use super::{
     CommandRunnerError,
-    command_spec::{CommandProgramOrigin, CommandSpec, LaunchSpec, OsAccount},
+    command_spec::{CommandProcessLaunchSpec, CommandProgramOrigin, OsAccount, ProcessSpawnSpec},
     open_file_limit,
 };
 use nix::unistd::{Uid, User};
@@ -117,8 +117,8 @@ impl NodeCommandPolicy {
         argv: &[String],
         user: Option<String>,
     ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {
-        let spec = CommandSpec { user, ..CommandSpec::new(argv) };
-        let LaunchSpec { program, account, .. } =
+        let spec = ProcessSpawnSpec { user, ..ProcessSpawnSpec::new(argv) };
+        let CommandProcessLaunchSpec { program, account, .. } =
             self.authorize_command(&spec, CommandProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
@@ -130,9 +130,9 @@ impl NodeCommandPolicy {
     /// [`CommandRunnerError::BadSpec`] if there is no such program or user.
     pub(crate) fn authorize_command(
         &self,
-        spec: &CommandSpec,
+        spec: &ProcessSpawnSpec,
         origin: CommandProgramOrigin,
-    ) -> Result<LaunchSpec, CommandRunnerError> {
+    ) -> Result<CommandProcessLaunchSpec, CommandRunnerError> {
         if origin != CommandProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
@@ -142,7 +142,7 @@ impl NodeCommandPolicy {
             reject_unsafe_env(spec)?;
         }
         let path: Vec<&str> = self.search.iter().filter_map(|folder| folder.to_str()).collect();
-        Ok(LaunchSpec {
+        Ok(CommandProcessLaunchSpec {
             program,
             argv: spec.argv.clone(),
             env: spec.env.clone(),
@@ -158,7 +158,7 @@ impl NodeCommandPolicy {
 
     fn resolve_allowed_program(
         &self,
-        spec: &CommandSpec,
+        spec: &ProcessSpawnSpec,
         origin: CommandProgramOrigin,
     ) -> Result<PathBuf, CommandRunnerError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
@@ -196,7 +196,7 @@ impl NodeCommandPolicy {
 
     fn resolve_os_account(
         &self,
-        spec: &CommandSpec,
+        spec: &ProcessSpawnSpec,
         origin: CommandProgramOrigin,
     ) -> Result<OsAccount, CommandRunnerError> {
         let own = Uid::effective();
@@ -255,7 +255,7 @@ fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), CommandRunnerError> {
+fn reject_unsafe_env(spec: &ProcessSpawnSpec) -> Result<(), CommandRunnerError> {
     let refused = |name: &str| {
         ENV_REFUSED.contains(&name)
             || ENV_REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
@@ -277,7 +277,7 @@ mod tests {
         NodeCommandPolicy { allow: vec!["/bin/ls".into()], ..NodeCommandPolicy::default() }
     }
 
-    fn setting(result: Result<LaunchSpec, CommandRunnerError>) -> &'static str {
+    fn setting(result: Result<CommandProcessLaunchSpec, CommandRunnerError>) -> &'static str {
         match result {
             Err(CommandRunnerError::NotAllowed { setting, .. }) => setting,
             Err(other) => panic!("{other}"),
@@ -290,7 +290,7 @@ mod tests {
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
         let policy = NodeCommandPolicy { users: vec![own], ..policy() };
         let ask = |argv0: &str| {
-            policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
+            policy.authorize_command(&ProcessSpawnSpec::new([argv0]), CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("/bin/ls")), "");
         assert_eq!(setting(ask("ls")), "");
@@ -299,12 +299,12 @@ mod tests {
         assert_eq!(setting(ask("sh")), "exec.allow");
         assert!(matches!(ask("bin/ls"), Err(CommandRunnerError::BadSpec { .. })));
         assert!(matches!(ask("no-such-program"), Err(CommandRunnerError::BadSpec { .. })));
-        let declared =
-            policy.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
+        let declared = policy
+            .authorize_command(&ProcessSpawnSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
         let off = NodeCommandPolicy { enabled: false, ..policy.clone() };
         let declared =
-            off.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
+            off.authorize_command(&ProcessSpawnSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "exec.enabled");
     }
 
@@ -321,7 +321,7 @@ mod tests {
         let policy = NodeCommandPolicy { allow, users: vec![own], ..NodeCommandPolicy::default() };
         let ask = |name: &str| {
             let argv0 = folder.join(name).to_string_lossy().into_owned();
-            policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
+            policy.authorize_command(&ProcessSpawnSpec::new([argv0]), CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("allowed")), "");
         assert_eq!(setting(ask("other")), "exec.allow");
@@ -332,8 +332,10 @@ mod tests {
     fn root_must_be_named() {
         let ask = |users: &[&str], user: Option<&str>| {
             let users = users.iter().map(ToString::to_string).collect();
-            let spec =
-                CommandSpec { user: user.map(str::to_owned), ..CommandSpec::new(["/bin/ls"]) };
+            let spec = ProcessSpawnSpec {
+                user: user.map(str::to_owned),
+                ..ProcessSpawnSpec::new(["/bin/ls"])
+            };
             NodeCommandPolicy { users, ..policy() }
                 .authorize_command(&spec, CommandProgramOrigin::Caller)
         };
@@ -355,11 +357,11 @@ mod tests {
     #[test]
     fn the_environment_is_no_way_around_the_list() {
         for name in ["LD_PRELOAD", "PATH", "PYTHONPATH", "PERL5LIB", "BASH_ENV", "BASH_FUNC_ls%%"] {
-            let mut spec = CommandSpec::new(["/bin/ls"]);
+            let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
             spec.env.insert(name.into(), "x".into());
             assert!(reject_unsafe_env(&spec).is_err(), "{name}");
         }
-        let mut spec = CommandSpec::new(["/bin/ls"]);
+        let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
         spec.env.insert("BACKUP_TARGET".into(), "x".into());
         assert!(reject_unsafe_env(&spec).is_ok());
     }

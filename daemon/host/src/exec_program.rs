@@ -8,9 +8,9 @@
 //! from a program that exits with 127, even on a full disk.
 
 use super::{
-    command_journal::CommandDir,
-    command_spec::{LaunchSpec, read_shim_frame},
-    sandbox::is_landlock_available,
+    command_journal::CommandJournalDir,
+    command_spec::{CommandProcessLaunchSpec, read_shim_frame},
+    plugin_sandbox::is_landlock_available,
 };
 use nix::{
     sys::{
@@ -35,7 +35,7 @@ const EXIT_LAUNCH_FAILED: u8 = 127;
 const OOM_SCORE_ADJUST: &str = "500";
 
 /// Replaces this process with the program. Returns only on failure.
-pub(crate) fn exec_or_report_error(dir: &CommandDir) -> ExitCode {
+pub(crate) fn exec_or_report_error(dir: &CommandJournalDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim_supervisor::close_inherited_fds();
     // The shim preallocated this file with a blank line, so writing the error needs no new disk
@@ -51,7 +51,7 @@ pub(crate) fn exec_or_report_error(dir: &CommandDir) -> ExitCode {
 fn exec_program() -> Result<std::convert::Infallible, String> {
     let mut input =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
-    let (launch, _): (LaunchSpec, usize) =
+    let (launch, _): (CommandProcessLaunchSpec, usize) =
         read_shim_frame(&mut input).map_err(error_context("the launch order"))?;
     drop(input);
     SigSet::empty().thread_set_mask().map_err(error_context("the signal mask"))?;
@@ -118,7 +118,7 @@ fn explain_missing_interpreter(program: &Path, error: &io::Error) -> Option<Stri
     })
 }
 
-fn build_command(launch: &LaunchSpec) -> Command {
+fn build_command(launch: &CommandProcessLaunchSpec) -> Command {
     let mut command = Command::new(&launch.program);
     let mut argv = launch.argv.iter();
     if let Some(name) = argv.next() {
@@ -142,7 +142,7 @@ fn build_command(launch: &LaunchSpec) -> Command {
     command
 }
 
-fn change_user(launch: &LaunchSpec) -> Result<(), String> {
+fn change_user(launch: &CommandProcessLaunchSpec) -> Result<(), String> {
     let account = &launch.account;
     if !account.change {
         return Ok(());

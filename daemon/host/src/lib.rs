@@ -29,13 +29,13 @@ mod exec_program;
 pub mod managed_files;
 pub mod open_file_limit;
 mod output_capture;
+mod plugin_resource_limits;
+mod plugin_result_validation;
 pub mod plugin_run_folder;
 mod plugin_run_monitor;
+pub mod plugin_sandbox;
 mod process_tree;
 mod procfs;
-mod program_result;
-mod resource_limits;
-pub mod sandbox;
 mod shim_supervisor;
 mod start_command;
 mod stdin_writer;
@@ -44,8 +44,8 @@ mod tests;
 
 pub use command_spec::{
     CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandResultAndOutput,
-    CommandSpec, CommandStartRequest, CommandState, OUTPUT_BYTES_MAX, STDIN_BYTES_MAX,
-    STOP_GRACE_US,
+    CommandStartRequest, NodeCommandProcessState, OUTPUT_BYTES_MAX, ProcessSpawnSpec,
+    STDIN_BYTES_MAX, STOP_GRACE_US,
 };
 pub use error::CommandRunnerError;
 pub use exec_policy::NodeCommandPolicy;
@@ -55,7 +55,7 @@ pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
 use command_journal::{
-    CommandDir, JournalLine, LockedCommandJournal, create_private_dir, list_subdirs,
+    CommandJournalDir, CommandJournalLine, LockedCommandJournal, create_private_dir, list_subdirs,
 };
 use rustix::process::Signal;
 use std::{
@@ -223,33 +223,33 @@ impl LocalCommandRunner {
         let dir = self.command_dir(job, key)?;
         loop {
             match self.read_command_state(dir.clone()).await? {
-                CommandState::Ended(end) => return Ok(*end),
-                CommandState::Refused { why } => {
+                NodeCommandProcessState::Ended(end) => return Ok(*end),
+                NodeCommandProcessState::Refused { why } => {
                     return Ok(CommandResultAndOutput::without_run_details(
                         CommandOutcomeKind::Refused,
                         why,
                     ));
                 }
-                CommandState::Unknown { evidence } => {
+                NodeCommandProcessState::Unknown { evidence } => {
                     return self
                         .run_blocking(move |_| {
                             command_state::build_indeterminate_result(&dir, evidence)
                         })
                         .await;
                 }
-                CommandState::NotStarted => {
+                NodeCommandProcessState::NotStarted => {
                     return Err(CommandRunnerError::NotStarted {
                         job: job.into(),
                         key: key.into(),
                     });
                 }
-                CommandState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
-                CommandState::Running => self.wait_for_shim_exit(&dir).await?,
+                NodeCommandProcessState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
+                NodeCommandProcessState::Running => self.wait_for_shim_exit(&dir).await?,
             }
         }
     }
 
-    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), CommandRunnerError> {
+    async fn wait_for_shim_exit(&self, dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
         let Some((shim, ..)) = dir.read_summary()?.running else {
             return Ok(());
         };
@@ -261,11 +261,15 @@ impl LocalCommandRunner {
     /// Returns a command's state, and detects whether its shim (supervisor process) has vanished.
     /// If an earlier daemon left a start attempt unfinished, no shim will complete the attempt.
     /// This method then waits until the disk has room to mark the attempt as void in the journal.
-    pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, CommandRunnerError> {
+    pub async fn status(
+        &self,
+        job: &str,
+        key: &str,
+    ) -> Result<NodeCommandProcessState, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         loop {
             let state = self.read_command_state(dir.clone()).await?;
-            if state != CommandState::Starting
+            if state != NodeCommandProcessState::Starting
                 || !self.inner.lock_orphaned_attempts().contains(&dir.folder)
             {
                 return Ok(state);
@@ -276,8 +280,8 @@ impl LocalCommandRunner {
 
     async fn read_command_state(
         &self,
-        dir: CommandDir,
-    ) -> Result<CommandState, CommandRunnerError> {
+        dir: CommandJournalDir,
+    ) -> Result<NodeCommandProcessState, CommandRunnerError> {
         self.run_blocking(move |inner| {
             inner.retry_voiding_orphaned_attempt(&dir);
             command_state::resolve_command_state(inner, &dir)
@@ -419,8 +423,8 @@ impl LocalCommandRunner {
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, CommandRunnerError> {
-        CommandDir::new(&self.inner.journal, job, key)
+    fn command_dir(&self, job: &str, key: &str) -> Result<CommandJournalDir, CommandRunnerError> {
+        CommandJournalDir::new(&self.inner.journal, job, key)
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -446,7 +450,7 @@ impl LocalCommandRunnerInner {
             for key in list_subdirs(&folder)
                 .map_err(CommandRunnerError::wrap_file_error("list", &folder))?
             {
-                let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
+                let Ok(dir) = CommandJournalDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "not a command's directory");
                     continue;
                 };
@@ -465,7 +469,7 @@ impl LocalCommandRunnerInner {
 
     fn recover_command(
         &self,
-        dir: &CommandDir,
+        dir: &CommandJournalDir,
     ) -> Result<(u64, RecoveredCommandState), CommandRunnerError> {
         command_state::void_orphaned_attempt(dir).inspect_err(|_| {
             self.lock_orphaned_attempts().insert(dir.folder.clone());
@@ -482,7 +486,7 @@ impl LocalCommandRunnerInner {
     /// Marks a start attempt as void in the command's journal if a previous daemon process left it
     /// behind before a shim took it over. Does nothing unless the same journal write failed at
     /// startup.
-    fn retry_voiding_orphaned_attempt(&self, dir: &CommandDir) {
+    fn retry_voiding_orphaned_attempt(&self, dir: &CommandJournalDir) {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
         let mut orphans = self.lock_orphaned_attempts();
@@ -493,7 +497,7 @@ impl LocalCommandRunnerInner {
 
     fn command_state_after_restart(
         &self,
-        dir: &CommandDir,
+        dir: &CommandJournalDir,
         summary: &command_journal::JournalSummary,
     ) -> Result<RecoveredCommandState, CommandRunnerError> {
         if summary.ended.is_some() {
@@ -501,11 +505,15 @@ impl LocalCommandRunnerInner {
             return Ok(RecoveredCommandState::Ended);
         }
         Ok(match command_state::resolve_command_state(self, dir)? {
-            CommandState::NotStarted | CommandState::Starting => RecoveredCommandState::NotStarted,
-            CommandState::Running => RecoveredCommandState::Running,
-            CommandState::Ended(_) => RecoveredCommandState::Ended,
-            CommandState::Refused { .. } => RecoveredCommandState::Refused,
-            CommandState::Unknown { evidence } => RecoveredCommandState::Unknown { evidence },
+            NodeCommandProcessState::NotStarted | NodeCommandProcessState::Starting => {
+                RecoveredCommandState::NotStarted
+            }
+            NodeCommandProcessState::Running => RecoveredCommandState::Running,
+            NodeCommandProcessState::Ended(_) => RecoveredCommandState::Ended,
+            NodeCommandProcessState::Refused { .. } => RecoveredCommandState::Refused,
+            NodeCommandProcessState::Unknown { evidence } => {
+                RecoveredCommandState::Unknown { evidence }
+            }
         })
     }
 
@@ -527,7 +535,7 @@ impl LocalCommandRunnerInner {
         for key in
             list_subdirs(&folder).map_err(CommandRunnerError::wrap_file_error("list", &folder))?
         {
-            let Ok(dir) = CommandDir::new(&self.journal, job, &key) else {
+            let Ok(dir) = CommandJournalDir::new(&self.journal, job, &key) else {
                 continue;
             };
             if dir.read_summary()?.running.is_some_and(|(shim, ..)| shim.is_running()) {
@@ -538,7 +546,11 @@ impl LocalCommandRunnerInner {
     }
 
     /// The path of a command's output, in its directory or in the blob store.
-    fn output_path(&self, dir: &CommandDir, summary: &command_journal::JournalSummary) -> PathBuf {
+    fn output_path(
+        &self,
+        dir: &CommandJournalDir,
+        summary: &command_journal::JournalSummary,
+    ) -> PathBuf {
         let own = dir.output_path();
         let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
         match digest {
@@ -548,7 +560,7 @@ impl LocalCommandRunnerInner {
     }
 }
 
-fn stop_command(dir: &CommandDir) -> Result<(), CommandRunnerError> {
+fn stop_command(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
     let summary = dir.read_summary()?;
     if !summary.has_active_attempt() {
         return Ok(());
@@ -569,7 +581,7 @@ fn stop_command(dir: &CommandDir) -> Result<(), CommandRunnerError> {
 
 fn fence_command(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     epoch: u64,
     why: String,
 ) -> Result<CommandFenceResult, CommandRunnerError> {
@@ -577,7 +589,7 @@ fn fence_command(
     {
         let mut journal = LockedCommandJournal::lock(dir)?;
         if journal.summary.can_fence_command() {
-            journal.append(JournalLine::Refused {
+            journal.append(CommandJournalLine::Refused {
                 epoch,
                 why,
                 at_us: shim_supervisor::wall_clock_us(),
@@ -585,14 +597,14 @@ fn fence_command(
         }
     }
     Ok(match command_state::resolve_command_state(inner, dir)? {
-        CommandState::Ended(end) => CommandFenceResult::Ended(end),
-        CommandState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
-        CommandState::Running => CommandFenceResult::Started,
-        CommandState::Refused { .. } => CommandFenceResult::Refused,
+        NodeCommandProcessState::Ended(end) => CommandFenceResult::Ended(end),
+        NodeCommandProcessState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
+        NodeCommandProcessState::Running => CommandFenceResult::Started,
+        NodeCommandProcessState::Refused { .. } => CommandFenceResult::Refused,
         // `NotStarted` and `Starting` should be impossible, because the code above wrote the
         // refusal to the journal. If one occurs anyway, report an unknown result, because nothing
         // proves that the command will never run.
-        CommandState::NotStarted | CommandState::Starting => {
+        NodeCommandProcessState::NotStarted | NodeCommandProcessState::Starting => {
             CommandFenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }
     })

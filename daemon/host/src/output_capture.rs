@@ -169,7 +169,7 @@ fn split_secret(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
 }
 
 /// Writes one command's output to its file.
-pub(crate) struct OutputCapture {
+pub(crate) struct CommandOutputFileWriter {
     file: File,
     end_path: PathBuf,
     redactor: Redactor,
@@ -191,7 +191,7 @@ pub(crate) struct CommandOutputCaptureSummary {
     pub write_error: Option<String>,
 }
 
-impl OutputCapture {
+impl CommandOutputFileWriter {
     /// Creates an output file of at most `limit` bytes. The tail of any further output goes to
     /// `end_path`.
     pub fn create(
@@ -199,10 +199,10 @@ impl OutputCapture {
         end_path: PathBuf,
         limit: u64,
         redactor: Redactor,
-    ) -> io::Result<OutputCapture> {
+    ) -> io::Result<CommandOutputFileWriter> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        Ok(OutputCapture {
+        Ok(CommandOutputFileWriter {
             file,
             end_path,
             redactor,
@@ -459,7 +459,8 @@ mod tests {
         let end = folder.join("output.end");
         let redactor = Redactor::new(Vec::new(), b"");
         let limit = 2 * EXCERPT_BYTES as u64;
-        let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+        let mut capture =
+            CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
         capture.write(b"0123456");
         capture.write(&vec![b'x'; 200_000]);
         capture.write(b"the end");
@@ -482,7 +483,8 @@ mod tests {
         for (limit, shown) in [(0, "\n[13 bytes not shown]\n"), (5, "custo\n[8 bytes not shown]\n")]
         {
             let redactor = Redactor::new(Vec::new(), b"");
-            let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+            let mut capture =
+                CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(b"customer list");
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);
@@ -502,7 +504,8 @@ mod tests {
         let end = folder.join("output.end");
         let shown = |limit: u64, text: &str| {
             let redactor = Redactor::new(Vec::new(), b"");
-            let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+            let mut capture =
+                CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(text.as_bytes());
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);

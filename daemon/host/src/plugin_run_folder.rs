@@ -5,7 +5,7 @@
 //! never follows a symbolic link.
 
 use crate::command_spec::OsAccount;
-use crate::sandbox::PluginSandboxSpec;
+use crate::plugin_sandbox::PluginSandboxSpec;
 use nix::unistd::getuid;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};

@@ -1,20 +1,20 @@
 //! Monitors a plug-in's run inside the shim (its supervisor process). It creates the run's folder,
 //! enforces the resource limits and stores the result.
 
-use crate::command_journal::CommandDir;
-use crate::command_spec::LaunchSpec;
+use crate::command_journal::CommandJournalDir;
+use crate::command_spec::CommandProcessLaunchSpec;
 use crate::output_capture::Redactor;
+use crate::plugin_resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
+use crate::plugin_result_validation::parse_result;
 use crate::plugin_run_folder::PluginRunFolder;
+use crate::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
 use crate::process_tree::ProcessTree;
-use crate::program_result::parse_result;
-use crate::resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
-use crate::sandbox::{PluginSandboxSpec, is_landlock_available};
 use std::io;
 use std::time::Instant;
 use tiebeamd_store::durable_file::replace_atomically;
 use zeroize::Zeroizing;
 
-pub(crate) struct PluginRunMonitor {
+pub(crate) struct PluginResourceLimitMonitor {
     sandbox: PluginSandboxSpec,
     folder: PluginRunFolder,
     redactor: Redactor,
@@ -22,11 +22,14 @@ pub(crate) struct PluginRunMonitor {
     exceeded: Option<String>,
 }
 
-impl PluginRunMonitor {
+impl PluginResourceLimitMonitor {
     /// Returns `None` for a command without a sandbox.
-    pub fn begin(launch: &LaunchSpec, secrets: &[String]) -> io::Result<Option<PluginRunMonitor>> {
+    pub fn begin(
+        launch: &CommandProcessLaunchSpec,
+        secrets: &[String],
+    ) -> io::Result<Option<PluginResourceLimitMonitor>> {
         let Some(sandbox) = &launch.sandbox else { return Ok(None) };
-        Ok(Some(PluginRunMonitor {
+        Ok(Some(PluginResourceLimitMonitor {
             folder: PluginRunFolder::create(sandbox, &launch.account)?,
             sandbox: sandbox.clone(),
             redactor: Redactor::new(secrets.to_vec(), &[]),
@@ -59,7 +62,7 @@ impl PluginRunMonitor {
     ///
     /// # Errors
     /// The reason why the run has failed, whatever its exit status.
-    pub fn finish(mut self, dir: &CommandDir) -> Result<(), String> {
+    pub fn finish(mut self, dir: &CommandJournalDir) -> Result<(), String> {
         if let Some(limit) = self.exceeded {
             return Err(format!("it was killed: {limit}"));
         }

@@ -7,13 +7,13 @@
 //! files outside its command's directory.
 
 use super::CommandRunnerError;
-use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
+use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal};
 use super::command_spec::{
-    CommandExitDetails, CommandOutcomeKind, CommandSupervisorRequest, LaunchSpec, read_shim_frame,
-    write_shim_frame,
+    CommandExitDetails, CommandOutcomeKind, CommandProcessLaunchSpec, CommandSupervisorRequest,
+    read_shim_frame, write_shim_frame,
 };
-use super::output_capture::{OutputCapture, Redactor};
-use super::plugin_run_monitor::PluginRunMonitor;
+use super::output_capture::{CommandOutputFileWriter, Redactor};
+use super::plugin_run_monitor::PluginResourceLimitMonitor;
 use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
 use super::procfs::ProcessIdentity;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
@@ -64,7 +64,7 @@ pub fn shim_main() -> ExitCode {
         let _ = writeln!(io::stderr(), "{SHIM_ARGUMENT} is started by the daemon only");
         return ExitCode::from(2);
     };
-    let dir = CommandDir { folder: arguments.folder };
+    let dir = CommandJournalDir { folder: arguments.folder };
     let Some(nonce) = arguments.nonce else {
         return super::exec_program::exec_or_report_error(&dir);
     };
@@ -102,12 +102,12 @@ impl CommandSupervisorArguments {
 }
 
 /// Marks a pending start attempt as void in the journal, to record that the program did not run.
-fn void_start_attempt(dir: &CommandDir, nonce: &str, why: &str) {
+fn void_start_attempt(dir: &CommandJournalDir, nonce: &str, why: &str) {
     let Ok(mut journal) = LockedCommandJournal::lock(dir) else {
         return;
     };
     if journal.summary.is_attempt_pending(nonce) {
-        let line = JournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
+        let line = CommandJournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
         let _ = journal.append(line);
     }
 }
@@ -176,13 +176,13 @@ enum CommandStopCause {
 
 /// Supervises one running command.
 struct CommandSupervisor<'a> {
-    dir: &'a CommandDir,
+    dir: &'a CommandJournalDir,
     signals: SignalFd,
     tree: ProcessTree,
     program: i32,
     stdin: StdinWriter,
     output_pipe: Option<PipeReader>,
-    capture: OutputCapture,
+    capture: CommandOutputFileWriter,
     started: Instant,
     started_us: i64,
     deadline: Option<Instant>,
@@ -191,7 +191,7 @@ struct CommandSupervisor<'a> {
     kill_at: Option<Instant>,
     exit: Option<(ChildExit, Instant)>,
     leave_running: bool,
-    sandbox: Option<PluginRunMonitor>,
+    sandbox: Option<PluginResourceLimitMonitor>,
 }
 
 impl<'a> CommandSupervisor<'a> {
@@ -201,7 +201,7 @@ impl<'a> CommandSupervisor<'a> {
     /// stopped early or could not start. On error the program did not run, and the attempt may be
     /// voided.
     fn claim_attempt_and_start(
-        dir: &'a CommandDir,
+        dir: &'a CommandJournalDir,
         nonce: &str,
     ) -> Result<Option<CommandSupervisor<'a>>, String> {
         let signals = harden_process()?;
@@ -236,7 +236,7 @@ impl<'a> CommandSupervisor<'a> {
     }
 
     fn spawn_program(
-        dir: &'a CommandDir,
+        dir: &'a CommandJournalDir,
         signals: SignalFd,
         tree: ProcessTree,
         request: CommandSupervisorRequest,
@@ -245,9 +245,10 @@ impl<'a> CommandSupervisor<'a> {
         let output = dir.output_path();
         let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
-        let sandbox = PluginRunMonitor::begin(&request.launch, &request.secrets)?;
+        let sandbox = PluginResourceLimitMonitor::begin(&request.launch, &request.secrets)?;
         let redactor = Redactor::new(request.secrets, secret_input);
-        let capture = OutputCapture::create(&output, end, request.output_bytes_max, redactor)?;
+        let capture =
+            CommandOutputFileWriter::create(&output, end, request.output_bytes_max, redactor)?;
         let started = Instant::now();
         let started_us = wall_clock_us();
         let timeout = request.timeout_us.map(Duration::from_micros);
@@ -275,7 +276,7 @@ impl<'a> CommandSupervisor<'a> {
     /// Supervises until the program and its process tree have ended, then journals the result.
     fn run(mut self) -> ExitCode {
         if let Ok(mut journal) = LockedCommandJournal::lock(self.dir) {
-            let _ = journal.append_unsynced(JournalLine::Spawned { pid: self.program });
+            let _ = journal.append_unsynced(CommandJournalLine::Spawned { pid: self.program });
         }
         crash_point("shim.spawned");
         while !self.is_finished() {
@@ -421,7 +422,9 @@ impl<'a> CommandSupervisor<'a> {
         if self.stop == Some(CommandStopCause::External) {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
-        remarks.extend(self.sandbox.as_ref().and_then(PluginRunMonitor::missing_landlock_warning));
+        remarks.extend(
+            self.sandbox.as_ref().and_then(PluginResourceLimitMonitor::missing_landlock_warning),
+        );
         let failure = self.sandbox.and_then(|sandbox| sandbox.finish(self.dir).err());
         let is_sound = launched && failure.is_none();
         remarks.splice(..0, failure);
@@ -479,7 +482,7 @@ fn read_shim_request() -> Result<(CommandSupervisorRequest, Zeroizing<Vec<u8>>),
 }
 
 /// A readable cgroup name that is unique to this command and attempt.
-fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
+fn cgroup_name(dir: &CommandJournalDir, nonce: &str) -> String {
     let part = |name: Option<&std::ffi::OsStr>| {
         name.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     };
@@ -490,7 +493,11 @@ fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
 
 /// Appends a `running` line to the journal. Fails if the start attempt was voided or the command
 /// was refused meanwhile.
-fn claim_start_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
+fn claim_start_attempt(
+    dir: &CommandJournalDir,
+    nonce: &str,
+    tree: &ProcessTree,
+) -> Result<(), String> {
     let mut journal =
         LockedCommandJournal::lock(dir).map_err(|error| error.format_with_sources())?;
     if !journal.summary.can_start_program(nonce, &NoFaults) {
@@ -498,16 +505,20 @@ fn claim_start_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Res
     }
     let shim = ProcessIdentity::current().map_err(error_context("this process's start"))?;
     let cgroup = tree.cgroup.clone();
-    let line =
-        JournalLine::Running { nonce: nonce.to_owned(), shim, cgroup, at_us: wall_clock_us() };
+    let line = CommandJournalLine::Running {
+        nonce: nonce.to_owned(),
+        shim,
+        cgroup,
+        at_us: wall_clock_us(),
+    };
     journal.append(line).map_err(|error| error.format_with_sources())
 }
 
 /// Spawns this binary again as the launcher of the program. The user is then changed in a fresh
 /// process, without copying a parent's memory.
 fn spawn_launcher(
-    dir: &CommandDir,
-    launch: &LaunchSpec,
+    dir: &CommandJournalDir,
+    launch: &CommandProcessLaunchSpec,
     input: &[u8],
 ) -> io::Result<(i32, StdinWriter, PipeReader)> {
     // Reserve space for a launch error, because the disk may be full when one occurs.
@@ -533,7 +544,7 @@ fn spawn_launcher(
 
 /// Journals the result of a command whose program did not start, and removes its cgroup.
 fn record_not_started(
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     tree: &ProcessTree,
     result: CommandOutcomeKind,
     why: String,
@@ -556,10 +567,10 @@ fn record_not_started(
 }
 
 /// Appends the result to the journal, retrying for up to an hour.
-fn append_result_with_retry(dir: &CommandDir, end: CommandExitDetails) {
+fn append_result_with_retry(dir: &CommandJournalDir, end: CommandExitDetails) {
     let begun = Instant::now();
     let append = || -> Result<(), CommandRunnerError> {
-        LockedCommandJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
+        LockedCommandJournal::lock(dir)?.append(CommandJournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
         // Give up if the command's directory was removed, because no process waits for the result

@@ -6,12 +6,12 @@
 //! standard library fork, because copying a large daemon's page tables stalls all its threads.
 //! Called only by [`super::LocalCommandRunner::start`].
 
-use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
+use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal};
 use super::command_spec::{CommandStartRequest, CommandSupervisorRequest, write_shim_frame};
 use super::procfs::ProcessIdentity;
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
 use super::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, command_state};
-use crate::CommandState;
+use crate::NodeCommandProcessState;
 use std::{
     fs::OpenOptions,
     io::{BufRead, BufReader, Read},
@@ -31,7 +31,7 @@ pub(super) fn start_command(
     inner: &Arc<LocalCommandRunnerInner>,
     command: &CommandStartRequest,
 ) -> Result<(), CommandRunnerError> {
-    let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
+    let dir = CommandJournalDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.validate()?;
     let launch = inner.policy.load().authorize_command(&command.spec, command.origin)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
@@ -61,7 +61,7 @@ pub(super) fn start_command(
 /// start attempt. Returns `None` if the command is already running or has ended.
 fn append_start_intent_to_journal(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     command: &CommandStartRequest,
 ) -> Result<Option<String>, CommandRunnerError> {
     dir.create()?;
@@ -77,15 +77,22 @@ fn append_start_intent_to_journal(
             let epoch = command.epoch;
             let digest = command.digest.clone();
             let at_us = wall_clock_us();
-            journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
+            journal.append(CommandJournalLine::Intent {
+                nonce: nonce.clone(),
+                epoch,
+                digest,
+                at_us,
+            })?;
             return Ok(Some(nonce));
         }
         CommandStartDecision::Known => {}
     }
     drop(journal);
     match command_state::resolve_command_state(inner, dir)? {
-        CommandState::Refused { why } => Err(CommandRunnerError::Refused { job, key, why }),
-        CommandState::Unknown { evidence } => {
+        NodeCommandProcessState::Refused { why } => {
+            Err(CommandRunnerError::Refused { job, key, why })
+        }
+        NodeCommandProcessState::Unknown { evidence } => {
             Err(CommandRunnerError::Unknown { job, key, evidence })
         }
         _ => Ok(None),
@@ -95,7 +102,7 @@ fn append_start_intent_to_journal(
 /// Spawns the shim, sends it the request and waits for its confirmation.
 fn launch_and_confirm_shim(
     inner: &Arc<LocalCommandRunnerInner>,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     nonce: &str,
     request: &CommandSupervisorRequest,
     input: &[u8],
@@ -126,7 +133,7 @@ fn launch_and_confirm_shim(
 
 fn spawn_shim(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     nonce: &str,
 ) -> Result<Child, CommandRunnerError> {
     let path = dir.shim_stderr_path();
@@ -174,7 +181,7 @@ fn reap_in_background(inner: &Arc<LocalCommandRunnerInner>, mut child: Child) {
 /// Withdraws a failed start attempt by writing a `void` line to the journal. Writes nothing if the
 /// supervising shim process started the command despite the error.
 fn void_failed_start(
-    dir: &CommandDir,
+    dir: &CommandJournalDir,
     nonce: &str,
     command: &CommandStartRequest,
     error: CommandRunnerError,
@@ -184,7 +191,7 @@ fn void_failed_start(
     let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.classify_failed_start(nonce) {
         FailedCommandStartOutcome::Void => {
-            journal.append(JournalLine::Void {
+            journal.append(CommandJournalLine::Void {
                 nonce: nonce.to_owned(),
                 why: error.format_with_sources(),
             })?;

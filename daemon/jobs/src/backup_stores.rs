@@ -1,14 +1,14 @@
 //! Looks up the remote volumes (directories or S3 buckets) that store database backups, and lists
 //! their contents. Shared by the `storage` and `database` jobs.
 
-use crate::data_volumes::{VolumeOperationClient, is_online};
+use crate::data_volumes::{DataVolumeNodeRequestSender, is_online};
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_databases::backup_catalog::BackupListing;
-use tiebeam_databases::backup_requests::BackupStoreOperation;
+use tiebeam_databases::backup_catalog::DatabaseBackupListing;
+use tiebeam_databases::backup_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::database_config;
 use tiebeam_databases::volume_node_requests::VolumeOperation;
 use tiebeam_devices::firmware::image_store_protocol::DirectoryOrS3Volume;
@@ -46,7 +46,7 @@ pub(crate) fn can_hold_backups(volume: &DirectoryOrS3Volume) -> bool {
 
 pub(crate) fn remote_volume_operation(
     volume: &str,
-    operation: BackupStoreOperation,
+    operation: DatabaseBackupStoreOperation,
 ) -> VolumeOperation {
     VolumeOperation::Store { remote_volume: volume.to_owned(), operation }
 }
@@ -60,8 +60,8 @@ pub(crate) fn choose_pgbackrest_node(run: &Run) -> u32 {
 }
 
 /// Returns a client for operations on a backup store, which involve no local data volume.
-pub(crate) fn backup_store_client(run: &Run) -> VolumeOperationClient<'_> {
-    VolumeOperationClient { run, disk: "", volume: "" }
+pub(crate) fn backup_store_client(run: &Run) -> DataVolumeNodeRequestSender<'_> {
+    DataVolumeNodeRequestSender { run, disk: "", volume: "" }
 }
 
 /// Asks `node` to list the backups on the remote volume `volume`. The outer error means that the
@@ -71,7 +71,7 @@ pub(crate) async fn list_stored_backups(
     node: u32,
     volume: &str,
     with_wal_of: Option<&str>,
-) -> Result<Result<BackupListing, String>, JobError> {
-    let list = BackupStoreOperation::List { with_wal_of: with_wal_of.map(str::to_owned) };
+) -> Result<Result<DatabaseBackupListing, String>, JobError> {
+    let list = DatabaseBackupStoreOperation::List { with_wal_of: with_wal_of.map(str::to_owned) };
     backup_store_client(run).query(node, remote_volume_operation(volume, list)).await
 }

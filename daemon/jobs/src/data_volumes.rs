@@ -6,9 +6,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
-use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_databases::database_config::{self, DataVolumeConfig, ResolvedDatabase};
+use tiebeam_core::saved_plan_targets::JobTargets;
+use tiebeam_databases::database_config::{self, DatabaseVolumeConfig, ResolvedDatabase};
 use tiebeam_databases::size_units::parse_size;
 use tiebeam_databases::volume_node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_proto::RpcError;
@@ -90,11 +90,11 @@ pub(crate) fn find_volume(
     state: &State,
     params: &Params,
     [name_field, id_field]: [&str; 2],
-) -> Result<(String, DataVolumeConfig), RpcError> {
+) -> Result<(String, DatabaseVolumeConfig), RpcError> {
     let volumes = database_config::volumes(state);
     let name = params.get(name_field).and_then(Value::as_str);
     let id = params.get(id_field).and_then(Value::as_i64);
-    let is_named = |(own, volume): &(&String, &DataVolumeConfig)| {
+    let is_named = |(own, volume): &(&String, &DatabaseVolumeConfig)| {
         name == Some(own) || id == Some(volume.id.into())
     };
     if let Some((name, volume)) = volumes.iter().find(is_named) {
@@ -132,15 +132,19 @@ pub(crate) fn is_online(run: &Run, node: u32) -> bool {
 }
 
 /// Sends requests about one volume to nodes.
-pub(crate) struct VolumeOperationClient<'a> {
+pub(crate) struct DataVolumeNodeRequestSender<'a> {
     pub run: &'a Run,
     pub disk: &'a str,
     pub volume: &'a str,
 }
 
-impl<'a> VolumeOperationClient<'a> {
+impl<'a> DataVolumeNodeRequestSender<'a> {
     pub(crate) fn for_database(run: &'a Run, database: &'a ResolvedDatabase) -> Self {
-        VolumeOperationClient { run, disk: &database.volume.disk, volume: &database.config.volume }
+        DataVolumeNodeRequestSender {
+            run,
+            disk: &database.volume.disk,
+            volume: &database.config.volume,
+        }
     }
 
     fn request(&self, operation: VolumeOperation) -> VolumeNodeRequest {

@@ -3,9 +3,9 @@
 //! module.
 
 use crate::{JobError, Run};
-use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseStepProposal};
+use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseFailoverStepProposal};
 use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
 
 const TIMEOUT_DEFAULT_S: u64 = 600;
 const POLL_INTERVAL_MS: u64 = 50;
@@ -37,7 +37,7 @@ impl<'a> DatabaseHandle<'a> {
 
     /// Returns the database's current configuration and the status of its instances. Fails if the
     /// database was deleted.
-    pub(crate) async fn health(&self) -> Result<DatabaseHealth, JobError> {
+    pub(crate) async fn health(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
         let health = self.run.environment().databases().health(self.name.clone()).await;
         let health = health.filter(|health| health.database.config.id == self.id);
         health.ok_or_else(|| JobError::Conflict(format!("{} was deleted meanwhile", self.name)))
@@ -55,12 +55,12 @@ impl<'a> DatabaseHandle<'a> {
         step: DatabaseFailoverStep,
     ) -> Result<(), JobError> {
         let name = self.name.clone();
-        let proposal = DatabaseStepProposal { name, id: self.id.clone(), epoch, step };
+        let proposal = DatabaseFailoverStepProposal { name, id: self.id.clone(), epoch, step };
         self.run.environment().databases().propose_failover_step(proposal).await
     }
 
     /// The database's problems, or else the role of each instance.
-    pub(crate) fn describe_health(&self, health: &DatabaseHealth) -> String {
+    pub(crate) fn describe_health(&self, health: &DatabaseWithInstanceStatuses) -> String {
         let state = self.run.environment().latest_state();
         let problems = health.problems(&state);
         if problems.is_empty() {
@@ -75,8 +75,8 @@ impl<'a> DatabaseHandle<'a> {
     pub(crate) async fn wait_until(
         &self,
         goal: &str,
-        is_done: impl Fn(&DatabaseHealth) -> Result<bool, JobError>,
-    ) -> Result<DatabaseHealth, JobError> {
+        is_done: impl Fn(&DatabaseWithInstanceStatuses) -> Result<bool, JobError>,
+    ) -> Result<DatabaseWithInstanceStatuses, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + self.timeout_s * 1_000_000;
         let mut reported = String::new();
@@ -105,7 +105,7 @@ impl<'a> DatabaseHandle<'a> {
 /// Fails with a conflict unless the database's `running` setting has this value. A waiting job uses
 /// this to detect that another job has started or stopped the database.
 pub(crate) fn ensure_desired_run_state(
-    health: &DatabaseHealth,
+    health: &DatabaseWithInstanceStatuses,
     running: bool,
 ) -> Result<(), JobError> {
     if health.database.config.running == running {
@@ -116,7 +116,9 @@ pub(crate) fn ensure_desired_run_state(
 }
 
 /// Whether the database takes writes. Fails if another job has stopped it.
-pub(crate) fn database_accepts_writes(health: &DatabaseHealth) -> Result<bool, JobError> {
+pub(crate) fn database_accepts_writes(
+    health: &DatabaseWithInstanceStatuses,
+) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
     // Ignore a primary's status that predates the current configuration. That primary may still be
     // about to stop because of an earlier `db_stop`.
@@ -126,7 +128,7 @@ pub(crate) fn database_accepts_writes(health: &DatabaseHealth) -> Result<bool, J
 
 /// Like [`database_accepts_writes`], but a primary that is read-only for lack of disk space counts
 /// too.
-pub(crate) fn has_serving_primary(health: &DatabaseHealth) -> Result<bool, JobError> {
+pub(crate) fn has_serving_primary(health: &DatabaseWithInstanceStatuses) -> Result<bool, JobError> {
     Ok(database_accepts_writes(health)? || health.is_primary_disk_full())
 }
 

@@ -10,7 +10,7 @@ use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
 
 /// Seconds that a job waits for a standby to catch up or for an election to end. A forced job also
 /// waits at most this long for a switchover.
@@ -42,7 +42,7 @@ pub(crate) struct PostgresRestartResult {
 
 impl PostgresRestartRequest {
     pub(crate) fn new(
-        health: &DatabaseHealth,
+        health: &DatabaseWithInstanceStatuses,
         node: u32,
         prefer: Option<u32>,
     ) -> PostgresRestartRequest {
@@ -77,13 +77,13 @@ impl PostgresRestartRequest {
         Ok(PostgresRestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
-    fn start_error(&self, health: &DatabaseHealth) -> Option<String> {
+    fn start_error(&self, health: &DatabaseWithInstanceStatuses) -> Option<String> {
         let status = health.status(self.node).filter(|status| status.restart == self.number)?;
         (status.role == PostgresInstanceRole::Failed)
             .then(|| status.error.clone().unwrap_or_default())
     }
 
-    fn has_ended(&self, health: &DatabaseHealth) -> Result<bool, JobError> {
+    fn has_ended(&self, health: &DatabaseWithInstanceStatuses) -> Result<bool, JobError> {
         ensure_desired_run_state(health, true)?;
         let Some(state) = &health.database.failover else { return Ok(false) };
         if state.restart_count(self.node) < self.number {
@@ -142,7 +142,11 @@ impl PostgresRestartRequest {
 }
 
 /// The reason why a database would take no writes while `node` is down, even after a switchover.
-fn reason_writes_would_stop(health: &DatabaseHealth, node: u32, node_name: &str) -> Option<String> {
+fn reason_writes_would_stop(
+    health: &DatabaseWithInstanceStatuses,
+    node: u32,
+    node_name: &str,
+) -> Option<String> {
     let database = &health.database;
     let state = database.failover.as_ref()?;
     if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
@@ -189,12 +193,12 @@ impl NodeDatabaseEvacuation<'_> {
         databases.values().map(|database| DatabaseHandle::new(self.run, database)).collect()
     }
 
-    fn is_primary(&self, health: &DatabaseHealth) -> bool {
+    fn is_primary(&self, health: &DatabaseWithInstanceStatuses) -> bool {
         health.primary().is_some_and(|(primary, _)| primary == self.node)
     }
 
     /// The standbys to switch over to. Empty unless the node is the primary.
-    fn switchover_targets(&self, health: &DatabaseHealth) -> Vec<u32> {
+    fn switchover_targets(&self, health: &DatabaseWithInstanceStatuses) -> Vec<u32> {
         let is_settled =
             has_serving_primary(health) == Ok(true) && !health.database.is_held_after_recovery();
         if self.is_primary(health) && is_settled {
@@ -203,7 +207,7 @@ impl NodeDatabaseEvacuation<'_> {
         Vec::new()
     }
 
-    fn refusal_reason(&self, health: &DatabaseHealth) -> Option<String> {
+    fn refusal_reason(&self, health: &DatabaseWithInstanceStatuses) -> Option<String> {
         let stays_primary = self.is_primary(health) && self.switchover_targets(health).is_empty();
         if !self.stops_instances && !stays_primary {
             return None;
@@ -217,7 +221,7 @@ impl NodeDatabaseEvacuation<'_> {
     async fn check_database_stays_writable(
         &self,
         database: &DatabaseHandle<'_>,
-    ) -> Result<DatabaseHealth, JobError> {
+    ) -> Result<DatabaseWithInstanceStatuses, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
         loop {

@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::database_failover::DatabaseStepProposal;
+use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::volume_node_requests::VolumeNodeRequest;
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
@@ -77,7 +77,7 @@ pub struct CommandRequest {
     /// The plug-in that `argv` belongs to, if any. The node unpacks the plug-in's archive and runs
     /// `argv` in a sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plugin: Option<Box<PluginCommand>>,
+    pub plugin: Option<Box<PluginRunRequest>>,
     /// A step of a template's rollout to perform instead of running `argv`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<Box<TemplateRolloutStepRequest>>,
@@ -91,7 +91,7 @@ pub struct CommandRequest {
 /// A request to run a plug-in's program once. The executing node adds its own name and the
 /// plug-in's configuration to the program's input.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct PluginCommand {
+pub struct PluginRunRequest {
     pub plugin: String,
     pub archive: FileDigestAndSize,
     /// The JSON object for the program's standard input. The executing node adds the keys `node`
@@ -161,7 +161,7 @@ pub struct DerivedSecretHashAndNonce {
 
 /// A certificate that has passed validation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CheckedCertificate {
+pub struct ValidatedTlsCertificateChain {
     /// The subject, names, validity, fingerprint and issuer.
     pub facts: Value,
     /// The certificate with its chain up to the CA, in PEM, as it is presented to clients.
@@ -267,7 +267,7 @@ pub trait JobEnvironment: Send + Sync {
     /// Wall clock and cluster time.
     fn clock(&self) -> &dyn JobClock;
     /// Hashing, encryption and certificates.
-    fn secrets(&self) -> &dyn SecretsAccess;
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs;
     /// Access to archived jobs and old config revisions.
     fn history(&self) -> &dyn HistoryAccess;
     /// Access to the cluster's nodes and their status, as seen from the master.
@@ -277,7 +277,7 @@ pub trait JobEnvironment: Send + Sync {
     /// Access to the databases' statuses and failover state.
     fn databases(&self) -> &dyn DatabaseAccess;
     /// Access to the bytes of the buckets' files.
-    fn files(&self) -> &dyn BucketFileAccess;
+    fn files(&self) -> &dyn ReplicatedFileAccessForJobs;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
@@ -349,7 +349,7 @@ pub trait JobClock: Send + Sync {
 }
 
 /// Hashing, encryption and certificates. A job never sees a key.
-pub trait SecretsAccess: Send + Sync {
+pub trait CryptoOperationsForJobs: Send + Sync {
     /// Hashes a password (argon2id), off the async threads.
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
     /// Validates a precomputed password hash, such as one from a migration. The error lists the
@@ -369,7 +369,7 @@ pub trait SecretsAccess: Send + Sync {
     fn check_certificate(
         &self,
         offer: &CertificateCheckRequest,
-    ) -> Result<CheckedCertificate, JobError>;
+    ) -> Result<ValidatedTlsCertificateChain, JobError>;
     /// The certificates in use: those of the client port, of this node and of the cluster's CA.
     fn certificates(&self) -> Value;
     /// Hex SHA-256 of the cluster's CA certificate, as a join token carries it.
@@ -472,7 +472,7 @@ pub trait ProbeAndImageStoreAccess: Send + Sync {
 /// Access to the databases' statuses and failover state.
 pub trait DatabaseAccess: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
-    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>>;
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseWithInstanceStatuses>>;
     /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
     fn query_volume_on_node(
         &self,
@@ -482,7 +482,7 @@ pub trait DatabaseAccess: Send + Sync {
     /// Writes a failover step to the log, and waits until it is applied or refused.
     fn propose_failover_step(
         &self,
-        step: DatabaseStepProposal,
+        step: DatabaseFailoverStepProposal,
     ) -> BoxFuture<'static, Result<(), JobError>>;
 
     /// Cancels the backup job with this sequence number, in the name of `user`.
@@ -491,7 +491,7 @@ pub trait DatabaseAccess: Send + Sync {
 
 /// Access to the contents of bucket files and plug-in archives. The replicated state holds only
 /// their metadata.
-pub trait BucketFileAccess: Send + Sync {
+pub trait ReplicatedFileAccessForJobs: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
     fn store_on_majority(
         &self,

@@ -3,7 +3,7 @@
 
 use crate::environment_traits::{ChildJobRequest, CommandRequest, JobEnvironment};
 use crate::environment_traits::{
-    ClusterAccess, HistoryAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock, ProbeAndImageStoreAccess,
 };
 use crate::error::JobError;
 use crate::reader::HistoryReader;
@@ -187,7 +187,7 @@ impl Run {
     }
 
     /// Hashing, encryption and certificates.
-    pub fn secrets(&self) -> &dyn SecretsAccess {
+    pub fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self.environment().secrets()
     }
 

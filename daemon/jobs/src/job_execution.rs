@@ -5,8 +5,8 @@ use crate::plugin_run;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::saved_plans::PlanFingerprint;
 use tiebeam_proto::Kind;
 

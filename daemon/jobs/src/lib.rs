@@ -8,7 +8,7 @@
 //! The tests of this crate check everything else.
 //!
 //! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many
-//! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
+//! nodes. `future_job_names` lists the names of future jobs. Groups are meant to be independent of
 //! each other, although `firmware` and `storage` build on `devices`.
 
 mod app_section_writes;
@@ -27,6 +27,7 @@ pub mod error;
 mod feeds;
 mod files;
 mod firmware;
+pub mod future_job_names;
 mod history;
 pub mod job_context;
 mod job_definition;
@@ -42,7 +43,6 @@ pub mod plan_lookup;
 mod plugin_declarations;
 mod plugin_run;
 mod plugins;
-pub mod reserved_names;
 pub mod schedules;
 mod storage;
 pub mod templates;

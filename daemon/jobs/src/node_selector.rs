@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
-use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::RpcError;
 
 /// The prefix of a group selector.

@@ -15,7 +15,7 @@ use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginNam
 use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
-use tiebeam_proto::plugin::{PluginJob, PluginJobKind, PluginParam, PluginParamType};
+use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode, PluginParam, PluginParamType};
 
 static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
 
@@ -67,8 +67,8 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         name: &job.name,
         group: &job.plugin.name,
         kind: match spec.kind {
-            PluginJobKind::Read => Kind::Read,
-            PluginJobKind::Modify => Kind::Modify,
+            PluginJobAccessMode::Read => Kind::Read,
+            PluginJobAccessMode::Modify => Kind::Modify,
             _ => Kind::Act,
         },
         summary: &spec.summary,
@@ -121,7 +121,7 @@ pub(crate) fn warn_if_plugin_feeds_template<'a>(
         return;
     }
     for (job, spec) in
-        jobs.filter(|(_, it)| it.kind == PluginJobKind::Modify && !it.groups.is_empty())
+        jobs.filter(|(_, it)| it.kind == PluginJobAccessMode::Modify && !it.groups.is_empty())
     {
         let groups = spec.groups.join(", ");
         run.warn(format!(

@@ -2,7 +2,7 @@
 //! node or only on the first one that is online.
 
 use crate::app_section_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
-use crate::environment_traits::PluginCommand;
+use crate::environment_traits::PluginRunRequest;
 use crate::node_batches::{
     JobResultOnNode, RollingNodeBatchLimits, failed_command_last_line, run_in_batches,
 };
@@ -11,11 +11,11 @@ use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::Outcome;
-use tiebeam_proto::plugin::{PluginJobKind, PluginResultFile};
+use tiebeam_proto::plugin::{PluginJobAccessMode, PluginResultFile};
 
 /// Returns the nodes that both the plug-in's job declaration and the parameter `nodes` select.
 /// Suspended nodes are included.
@@ -62,13 +62,13 @@ fn build_request(
         "params": params,
     });
     let secrets = spec.params.iter().filter(|param| param.secret);
-    let command = PluginCommand {
+    let command = PluginRunRequest {
         plugin: job.plugin.name.clone(),
         archive: FileDigestAndSize { sha256: job.plugin.sha256, bytes: job.archive_bytes },
         input: input.as_object().cloned().unwrap_or_default(),
         secret_params: secrets.map(|param| param.name.clone()).collect(),
         writes: if dry_run { Vec::new() } else { spec.writes.clone() },
-        may_merge: spec.kind == PluginJobKind::Modify,
+        may_merge: spec.kind == PluginJobAccessMode::Modify,
         memory_mib: spec.memory_mib,
         processes: spec.processes,
     };

@@ -4,24 +4,24 @@
 use std::io::{BufRead, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::{PostgresAgentInput, PostgresInstanceStatus};
+use tiebeam_databases::agent_protocol::{PostgresAgentDesiredStateMessage, PostgresInstanceStatus};
 
 /// An unchanged status is sent again after this time.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 
-pub(crate) struct AgentDaemonPipes {
+pub(crate) struct PostgresAgentStdioChannels {
     /// The newest input.
-    pub input: PostgresAgentInput,
+    pub input: PostgresAgentDesiredStateMessage,
     pub received: Instant,
     pub is_daemon_gone: bool,
-    inputs: Receiver<(PostgresAgentInput, Instant)>,
+    inputs: Receiver<(PostgresAgentDesiredStateMessage, Instant)>,
     statuses: SyncSender<PostgresInstanceStatus>,
     last_status: Option<(PostgresInstanceStatus, Instant)>,
 }
 
-impl AgentDaemonPipes {
+impl PostgresAgentStdioChannels {
     /// Waits for the first input.
-    pub(crate) fn open() -> Result<AgentDaemonPipes, String> {
+    pub(crate) fn open() -> Result<PostgresAgentStdioChannels, String> {
         let (sender, inputs) = sync_channel(64);
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(Result::ok) {
@@ -40,7 +40,7 @@ impl AgentDaemonPipes {
         });
         let (input, received) = inputs.recv().map_err(|_| "the daemon sent no instance")?;
         let last_status = None;
-        Ok(AgentDaemonPipes {
+        Ok(PostgresAgentStdioChannels {
             input,
             received,
             is_daemon_gone: false,

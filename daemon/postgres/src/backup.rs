@@ -11,8 +11,8 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup};
-use tiebeam_databases::backup_requests::{BackupOptions, LocalPostgresInstance};
+use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
+use tiebeam_databases::backup_requests::{DatabaseBackupOptions, LocalPostgresInstance};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
 use tiebeam_databases::wal_archive::WalSegment;
@@ -35,7 +35,7 @@ pub(crate) struct LocalPostgresPrimary {
 
 /// The time and WAL segment of a dummy commit. With synchronous replication, a standby has
 /// acknowledged the commit.
-struct BackupMarkerCommit {
+struct PostgresDummyCommitPosition {
     time_us: i64,
     /// The name of the WAL segment that contains the commit.
     segment: String,
@@ -66,7 +66,7 @@ impl LocalPostgresPrimary {
 
     /// Writes a dummy commit and switches to a new WAL segment, so that PostgreSQL archives the
     /// commit immediately.
-    fn commit_and_switch_wal(&self) -> Result<BackupMarkerCommit, String> {
+    fn commit_and_switch_wal(&self) -> Result<PostgresDummyCommitPosition, String> {
         let statements = format!(
             "SET synchronous_commit = on;\n{MARKER_COMMIT} \\gset\n\
              SELECT (extract(epoch FROM now()) * 1e6)::bigint, pg_walfile_name(pg_switch_wal());\n"
@@ -77,7 +77,10 @@ impl LocalPostgresPrimary {
         let printed = receiver.recv_timeout(COMMIT_TIMEOUT);
         let printed = printed.map_err(|_| "no standby acknowledges a commit")??;
         let parse = |(time_us, segment): (&str, &str)| {
-            Some(BackupMarkerCommit { time_us: time_us.parse().ok()?, segment: segment.to_owned() })
+            Some(PostgresDummyCommitPosition {
+                time_us: time_us.parse().ok()?,
+                segment: segment.to_owned(),
+            })
         };
         printed.trim().split_once('|').and_then(parse).ok_or_else(|| format!("psql: {printed}"))
     }
@@ -146,8 +149,8 @@ impl LocalPostgresPrimary {
     pub(crate) fn back_up(
         &self,
         pgbackrest: &PgBackRest,
-        options: &BackupOptions,
-    ) -> Result<StoredBackup, String> {
+        options: &DatabaseBackupOptions,
+    ) -> Result<DatabaseBackupCatalogEntry, String> {
         let archive = &options.archive;
         let level =
             list_backups(pgbackrest)?.next_backup_level(archive, options.level, options.now_s);
@@ -173,7 +176,9 @@ impl LocalPostgresPrimary {
             return Err("the database has elected a primary during the backup".to_owned());
         }
         let mut listing = list_backups(pgbackrest)?;
-        let is_new = |one: &&mut StoredBackup| one.archive == *archive && one.bid == options.bid;
+        let is_new = |one: &&mut DatabaseBackupCatalogEntry| {
+            one.archive == *archive && one.bid == options.bid
+        };
         let backup = listing.backups.iter_mut().find(is_new);
         let backup = backup.ok_or("the store does not list the new backup")?;
         set_backup_annotation(
@@ -219,7 +224,7 @@ pub(crate) fn set_backup_annotation(
 /// archive (pgBackRest stanza) is deleted.
 pub(crate) fn remove_backups(
     pgbackrest: &PgBackRest,
-    listing: &BackupListing,
+    listing: &DatabaseBackupListing,
     archive: &str,
     labels: &[String],
 ) -> Result<(), String> {
@@ -242,7 +247,7 @@ pub(crate) fn remove_backups(
     }
     // pgBackRest expires WAL only if a retention is set. Set it to the number of remaining full
     // backups, so that all of them keep their WAL.
-    let is_full = |backup: &&&StoredBackup| backup.prior.is_none();
+    let is_full = |backup: &&&DatabaseBackupCatalogEntry| backup.prior.is_none();
     let mut full_count = kept.iter().chain(&removed).filter(is_full).count();
     for backup in removed.iter().rev() {
         full_count -= usize::from(is_full(&backup));

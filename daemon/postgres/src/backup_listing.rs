@@ -8,7 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Command;
-use tiebeam_databases::backup_catalog::{BackupListing, BackupWalCoverage, StoredBackup};
+use tiebeam_databases::backup_catalog::{
+    BackupWalCoverage, DatabaseBackupCatalogEntry, DatabaseBackupListing,
+};
 use tiebeam_databases::wal_archive::WalSegment;
 
 /// pgBackRest's status code for an archive (stanza) that cannot be read.
@@ -31,10 +33,10 @@ struct PgBackRestStanzaStatus {
     code: u32,
 }
 
-fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<StoredBackup> {
+fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<DatabaseBackupCatalogEntry> {
     let note = |key: &str| info["annotation"][key].as_str();
     let server = stanza.db.iter().find(|server| server["id"] == info["database"]["id"])?;
-    Some(StoredBackup {
+    Some(DatabaseBackupCatalogEntry {
         archive: stanza.name.clone(),
         label: info["label"].as_str()?.to_owned(),
         prior: info["prior"].as_str().map(str::to_owned),
@@ -77,10 +79,10 @@ pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<us
 
 /// Lists all backups in the backup store. Unreadable archives are noted in the listing. The call
 /// fails only if the entire store is unreadable.
-pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<BackupListing, String> {
+pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<DatabaseBackupListing, String> {
     pgbackrest.check_repository_directory()?;
     let stanzas = run_info_command(pgbackrest.command("info"))?;
-    let mut listing = BackupListing::default();
+    let mut listing = DatabaseBackupListing::default();
     for stanza in &stanzas {
         match stanza.status.code {
             // pgBackRest reports an error of the entire store as a stanza named `[invalid]`.
@@ -118,12 +120,13 @@ fn list_archived_segments(
 /// backup.
 pub(crate) fn add_wal_coverage(
     pgbackrest: &PgBackRest,
-    listing: &mut BackupListing,
+    listing: &mut DatabaseBackupListing,
     database: &str,
 ) -> Result<(), String> {
     for archive in &listing.archives {
-        let is_wanted =
-            |one: &&mut StoredBackup| one.archive == *archive && one.database == database;
+        let is_wanted = |one: &&mut DatabaseBackupCatalogEntry| {
+            one.archive == *archive && one.database == database
+        };
         let backups = Vec::from_iter(listing.backups.iter_mut().filter(is_wanted));
         if backups.is_empty() {
             continue;

@@ -1,7 +1,7 @@
 //! Runs the programs with which a standby connects to the primary: `psql` to check that the primary
 //! is ready, and `pg_rewind` or `pg_basebackup` to copy its data.
 
-use crate::agent_stdio::AgentDaemonPipes;
+use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
 use crate::programs::PostgresPrograms;
 use crate::psql_session::SESSION_OPTIONS;
@@ -12,7 +12,7 @@ use std::io::{Read, Seek};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const FULL_DISK_FREE_BYTES: u64 = 64 << 20;
@@ -20,7 +20,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 fn prepare_primary_conninfo(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentInput,
+    input: &PostgresAgentDesiredStateMessage,
 ) -> Result<String, String> {
     server_config::write_password_file(directory, input)?;
     let primary = input.spec.failover.primary;
@@ -31,18 +31,18 @@ fn prepare_primary_conninfo(
 
 /// Asks the primary in the background whether a standby can copy from it.
 #[derive(Default)]
-pub(crate) struct PrimaryReadinessCheck {
+pub(crate) struct PrimaryReadyForResyncCheck {
     /// The running `psql`, and the epoch that it asks about.
     running: Option<(Child, u32)>,
     started: Option<Instant>,
 }
 
-impl PrimaryReadinessCheck {
+impl PrimaryReadyForResyncCheck {
     pub(crate) fn start_if_idle(
         &mut self,
         directory: &PostgresInstanceDirectory,
         programs: &PostgresPrograms,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
     ) {
         if self.running.is_some() || self.started.is_some_and(|at| at.elapsed() < CHECK_PAUSE) {
             return;
@@ -100,11 +100,14 @@ impl StandbyResyncFailure {
 pub(crate) struct StandbyResync<'a> {
     pub directory: &'a PostgresInstanceDirectory,
     pub programs: &'a PostgresPrograms,
-    pub input: &'a PostgresAgentInput,
+    pub input: &'a PostgresAgentDesiredStateMessage,
 }
 
 impl StandbyResync<'_> {
-    pub(crate) fn rewind(&self, pipes: &mut AgentDaemonPipes) -> Result<(), StandbyResyncFailure> {
+    pub(crate) fn rewind(
+        &self,
+        pipes: &mut PostgresAgentStdioChannels,
+    ) -> Result<(), StandbyResyncFailure> {
         let mut command = self.programs.command("pg_rewind");
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
@@ -117,7 +120,7 @@ impl StandbyResync<'_> {
     /// Copies the primary into a new directory beside the data directory, and returns its path.
     pub(crate) fn base_backup(
         &self,
-        pipes: &mut AgentDaemonPipes,
+        pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<PathBuf, StandbyResyncFailure> {
         let copy = self.directory.root.join("data.new");
         remove_tree(&copy)?;
@@ -150,8 +153,8 @@ impl StandbyResync<'_> {
         &self,
         mut command: Command,
         name: &str,
-        pipes: &mut AgentDaemonPipes,
-        interrupts: impl Fn(&PostgresAgentInput) -> bool,
+        pipes: &mut PostgresAgentStdioChannels,
+        interrupts: impl Fn(&PostgresAgentDesiredStateMessage) -> bool,
     ) -> Result<(), StandbyResyncFailure> {
         // Capture the output in an in-memory file, so that the error message is kept even if the
         // program fails because the disk is full.

@@ -5,7 +5,7 @@
 //! recovery ends with a shutdown checkpoint, which closes all transactions. It writes only to the
 //! instance's own timeline.
 
-use crate::agent_stdio::AgentDaemonPipes;
+use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::programs::PostgresPrograms;
@@ -30,7 +30,7 @@ pub(crate) fn is_needed(
 pub(crate) fn run(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,
-    pipes: &mut AgentDaemonPipes,
+    pipes: &mut PostgresAgentStdioChannels,
 ) {
     let _ = std::fs::remove_file(directory.data.join("postmaster.pid"));
     let mut command = programs.command("postgres");

@@ -7,7 +7,7 @@ use crate::{format_path_error, server_config};
 use std::path::Path;
 use std::process::Command;
 use tiebeam_databases::database_config::{OWNER_ROLE, SUPERUSER_ROLE};
-use tiebeam_databases::volume_node_requests::NewDataDirectoryOptions;
+use tiebeam_databases::volume_node_requests::NewPostgresDataDirOptions;
 
 /// Server options for single-user mode. They turn off statement logging, because one statement
 /// contains a password.
@@ -38,7 +38,7 @@ pub(crate) fn initdb(programs: &PostgresPrograms, data: &Path) -> Result<(), Str
 pub(crate) fn single_user_command(
     programs: &PostgresPrograms,
     data: &Path,
-    options: &NewDataDirectoryOptions,
+    options: &NewPostgresDataDirOptions,
 ) -> Result<Command, String> {
     // This file need not be removed afterwards. The agent starts the server with a configuration
     // file outside the data directory.
@@ -52,7 +52,7 @@ pub(crate) fn single_user_command(
 }
 
 /// The password of the database's owner role as an SQL literal, or `NULL` if there is none.
-pub(crate) fn password_literal(options: &NewDataDirectoryOptions) -> String {
+pub(crate) fn password_literal(options: &NewPostgresDataDirOptions) -> String {
     options.admin_password.as_deref().map_or("NULL".to_owned(), sql_literal)
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn password_literal(options: &NewDataDirectoryOptions) -> String {
 pub(crate) fn create_initial_data_directory(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,
-    options: &NewDataDirectoryOptions,
+    options: &NewPostgresDataDirOptions,
 ) -> Result<(), String> {
     let statements = format!(
         "CREATE ROLE {OWNER_ROLE} LOGIN CREATEDB CREATEROLE PASSWORD {}\n\

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
-struct DiskCheckResult {
+struct PostgresDiskCheckResult {
     checked: Instant,
     error: Option<String>,
     free_and_total: Option<[u64; 2]>,
 }
 
-pub(crate) struct InstanceDiskMonitor(Arc<Mutex<DiskCheckResult>>);
+pub(crate) struct PostgresDiskHealthMonitor(Arc<Mutex<PostgresDiskCheckResult>>);
 
 /// The bytes of a file system that are free for ordinary users, and its size.
 pub(crate) fn free_and_total_bytes(path: &Path) -> Option<[u64; 2]> {
@@ -27,23 +27,24 @@ pub(crate) fn free_and_total_bytes(path: &Path) -> Option<[u64; 2]> {
     Some([stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize)))
 }
 
-fn check_disk(directory: &Path) -> DiskCheckResult {
+fn check_disk(directory: &Path) -> PostgresDiskCheckResult {
     let path = directory.join("disk-check");
     let file = File::options().write(true).create(true).truncate(false).open(&path);
     let synced = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
     // Do not count a full disk as a disk failure. The status shows the free space separately.
     let error = synced.err().filter(|error| error.kind() != ErrorKind::StorageFull);
-    DiskCheckResult {
+    PostgresDiskCheckResult {
         error: error.map(crate::format_path_error("sync", &path)),
         free_and_total: free_and_total_bytes(directory),
         checked: Instant::now(),
     }
 }
 
-impl InstanceDiskMonitor {
-    pub(crate) fn start(directory: PathBuf) -> InstanceDiskMonitor {
+impl PostgresDiskHealthMonitor {
+    pub(crate) fn start(directory: PathBuf) -> PostgresDiskHealthMonitor {
         let free_and_total = free_and_total_bytes(&directory);
-        let first = DiskCheckResult { checked: Instant::now(), error: None, free_and_total };
+        let first =
+            PostgresDiskCheckResult { checked: Instant::now(), error: None, free_and_total };
         let latest = Arc::new(Mutex::new(first));
         let shared = latest.clone();
         std::thread::spawn(move || {
@@ -53,10 +54,10 @@ impl InstanceDiskMonitor {
                 std::thread::sleep(Duration::from_secs(1));
             }
         });
-        InstanceDiskMonitor(latest)
+        PostgresDiskHealthMonitor(latest)
     }
 
-    fn latest(&self) -> DiskCheckResult {
+    fn latest(&self) -> PostgresDiskCheckResult {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

@@ -13,9 +13,9 @@ mod control_file;
 mod copy_from_primary;
 mod crash_recovery;
 mod create_instance;
+mod database_os_user;
 mod disk_monitor;
 mod instance_directory;
-mod job_request_handler;
 mod major_upgrade;
 mod parameter_checks;
 mod pgbackrest;
@@ -25,8 +25,8 @@ mod restore;
 mod server_config;
 mod server_log;
 mod server_process;
-mod system_user;
 mod timeline_files;
+mod volume_request_handler;
 mod wal_archiver;
 
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ pub fn main() -> ExitCode {
     let _ = std::env::set_current_dir("/");
     let result = match std::env::args().nth(2).as_deref() {
         Some(AGENT) => agent::run_agent(),
-        Some(REQUEST) => job_request_handler::run_request(),
+        Some(REQUEST) => volume_request_handler::run_request(),
         _ => Err("only the daemon starts this program".to_owned()),
     };
     match result {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::LoadedPostgresConfig;
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    ConnectedStandby, PostgresPollResult, ReplicationSettings,
+    ConnectedStandby, PostgresPollResult, PostgresReplicationSettings,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
@@ -68,7 +68,7 @@ type StatReplicationRow = (String, String, u32, Option<u64>);
 
 /// The JSON that the poll query returns.
 #[derive(Deserialize)]
-struct PostgresStatusRow {
+struct PostgresPollQueryResult {
     in_recovery: bool,
     lsn: u64,
     primary_wal_file: Option<String>,
@@ -102,7 +102,7 @@ impl PsqlSessionKind {
     /// timeline, so a writable primary does not need one. Neither does a standby whose
     /// `application_name` includes the failover election's number (epoch). It gets that name only
     /// once it is on the elected primary's timeline.
-    pub(crate) fn for_settings(settings: &ReplicationSettings) -> PsqlSessionKind {
+    pub(crate) fn for_settings(settings: &PostgresReplicationSettings) -> PsqlSessionKind {
         let is_following = settings.upstream.is_some_and(|upstream| upstream.uses_epoch_name);
         if settings.is_open || is_following {
             return PsqlSessionKind::Ordinary;
@@ -233,7 +233,7 @@ impl PsqlSession {
     /// Polls the server, and compares its settings with the `written` ones.
     pub(crate) fn poll(
         &mut self,
-        written: &ReplicationSettings,
+        written: &PostgresReplicationSettings,
     ) -> Result<PostgresPollResult, PsqlQueryError> {
         if !self.is_poll_pending {
             let names = format!("'{SETTINGS_PARAMETER}', '{REVISION_PARAMETER}'");
@@ -252,10 +252,10 @@ impl PsqlSession {
     fn parse_poll_response(
         &mut self,
         response: &str,
-        written: &ReplicationSettings,
+        written: &PostgresReplicationSettings,
     ) -> Option<PostgresPollResult> {
         let mut lines = response.lines().rev().skip(1);
-        let row: PostgresStatusRow = serde_json::from_str(lines.next()?).ok()?;
+        let row: PostgresPollQueryResult = serde_json::from_str(lines.next()?).ok()?;
         let timeline = match (self.kind, &row.primary_wal_file) {
             (PsqlSessionKind::Replication, _) => lines.next()?.split('|').nth(1)?.parse().ok()?,
             (PsqlSessionKind::Ordinary, Some(name)) => {

@@ -12,7 +12,9 @@ use crate::{format_path_error, server_log};
 use ring::digest;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tiebeam_databases::backup_requests::{DatabaseRestoreResult, RestoreOptions, RestoreTarget};
+use tiebeam_databases::backup_requests::{
+    DatabaseRecoveryTarget, DatabaseRestoreOptions, DatabaseRestoreResult,
+};
 use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::wal_archive::WalSegment;
 use tiebeam_proto::time::Time;
@@ -21,7 +23,7 @@ pub(crate) fn restore_to_staging(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresPrograms,
     pgbackrest: &PgBackRest,
-    options: &RestoreOptions,
+    options: &DatabaseRestoreOptions,
 ) -> Result<DatabaseRestoreResult, String> {
     directory.build_staged_data_directory(&options.seed.job, |new| {
         let mut restore = pgbackrest.stanza_command("restore", &options.archive);
@@ -39,16 +41,16 @@ pub(crate) fn restore_to_staging(
     })
 }
 
-fn recovery_target_options(target: RestoreTarget) -> Vec<String> {
+fn recovery_target_options(target: DatabaseRecoveryTarget) -> Vec<String> {
     match target {
-        RestoreTarget::EndOfBackup => {
+        DatabaseRecoveryTarget::EndOfBackup => {
             vec!["--recovery_target=immediate".into(), "--recovery_target_timeline=current".into()]
         }
-        RestoreTarget::Time(time_us) => {
+        DatabaseRecoveryTarget::Time(time_us) => {
             let time = Time(time_us).to_rfc3339().replace('T', " ").replace('Z', "+00");
             vec![format!("--recovery_target_time={time}")]
         }
-        RestoreTarget::EndOfArchive => Vec::new(),
+        DatabaseRecoveryTarget::EndOfArchive => Vec::new(),
     }
 }
 
@@ -58,7 +60,7 @@ fn replay_wal(
     programs: &PostgresPrograms,
     pgbackrest: &PgBackRest,
     data: &Path,
-    options: &RestoreOptions,
+    options: &DatabaseRestoreOptions,
 ) -> Result<Option<String>, String> {
     for name in ["recovery.signal", "postgresql.auto.conf"] {
         let path = data.join(name);
@@ -94,7 +96,7 @@ fn replay_wal(
     let log = String::from_utf8_lossy(&output.stderr);
     // A corrupt WAL record looks like the end of the WAL to PostgreSQL. Verify the last segments,
     // unless the recovery has reached an explicit target and thereby proved them intact.
-    if !output.status.success() || options.target == RestoreTarget::EndOfArchive {
+    if !output.status.success() || options.target == DatabaseRecoveryTarget::EndOfArchive {
         for segment in last_fetched_segments(&log) {
             verify_segment(pgbackrest, &options.archive, data, segment)?;
         }

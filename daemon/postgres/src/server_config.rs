@@ -8,15 +8,15 @@ use crate::{control_file, format_path_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    ReplicationSettings, SynchronousStandbyNames,
+    PostgresReplicationSettings, SynchronousStandbyNames,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeamd_store::durable_file;
 
-/// A custom parameter that holds the [`ReplicationSettings`] as JSON. It shows which settings the
-/// server has loaded, and gives them to the next agent.
+/// A custom parameter that holds the [`PostgresReplicationSettings`] as JSON. It shows which
+/// settings the server has loaded, and gives them to the next agent.
 pub(crate) const SETTINGS_PARAMETER: &str = "tiebeam.replication";
 
 /// A custom parameter that shows which revision of the configuration the server has loaded.
@@ -67,7 +67,7 @@ pub(crate) fn render_parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a st
 /// The libpq connection string for the instance on another node. It has no password.
 pub(crate) fn remote_node_conninfo(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentInput,
+    input: &PostgresAgentDesiredStateMessage,
     node: u32,
 ) -> Option<String> {
     let host = quote_connection_value(input.hosts.get(&node)?.trim_matches(['[', ']']));
@@ -82,8 +82,8 @@ pub(crate) fn remote_node_conninfo(
 
 fn replication_parameters(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentInput,
-    settings: &ReplicationSettings,
+    input: &PostgresAgentDesiredStateMessage,
+    settings: &PostgresReplicationSettings,
 ) -> BTreeMap<&'static str, String> {
     let names = match &settings.synchronous {
         SynchronousStandbyNames::Unmatched => "nobody".to_owned(),
@@ -129,8 +129,8 @@ pub(crate) fn replace_if_different(path: &Path, text: &str) -> Result<bool, Stri
 /// Writes the password file and `postgresql.conf`. Returns whether the latter changed.
 pub(crate) fn write_config(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentInput,
-    settings: &ReplicationSettings,
+    input: &PostgresAgentDesiredStateMessage,
+    settings: &PostgresReplicationSettings,
     archive_mode: &WalSegmentArchiveAction,
 ) -> Result<bool, String> {
     write_password_file(directory, input)?;
@@ -163,7 +163,7 @@ pub(crate) fn write_config(
 
 pub(crate) fn write_password_file(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentInput,
+    input: &PostgresAgentDesiredStateMessage,
 ) -> Result<(), String> {
     let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
     let line = format!("*:*:*:{SUPERUSER_ROLE}:{password}\n");
@@ -173,7 +173,7 @@ pub(crate) fn write_password_file(
 /// Reads the replication settings that an earlier agent stored in `postgresql.conf`.
 pub(crate) fn read_replication_settings(
     directory: &PostgresInstanceDirectory,
-) -> Option<ReplicationSettings> {
+) -> Option<PostgresReplicationSettings> {
     let text = fs::read_to_string(config_file(directory)).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(SETTINGS_PARAMETER))?;
     serde_json::from_str(line.split('\'').nth(1)?).ok()

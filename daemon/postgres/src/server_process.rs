@@ -15,7 +15,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 
 /// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
 const STOP_STEPS: [(Signal, Duration); 3] = [
@@ -157,7 +157,7 @@ impl PostmasterProcess {
         &mut self,
         directory: &PostgresInstanceDirectory,
         programs: &PostgresPrograms,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
         control: &PostgresControlFile,
     ) -> Result<(), String> {
         timeline_files::remove_orphan_timeline_history(&self.data)?;

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 use tiebeam_databases::backup_requests::BackupRepositoryConnection;
 use tiebeam_databases::wal_archive::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
 
@@ -39,7 +39,7 @@ pub(crate) enum WalSegmentArchiveAction {
 }
 
 impl WalSegmentArchiveAction {
-    pub(crate) fn for_input(input: &PostgresAgentInput) -> WalSegmentArchiveAction {
+    pub(crate) fn for_input(input: &PostgresAgentDesiredStateMessage) -> WalSegmentArchiveAction {
         let state = &input.spec.failover;
         match input.archive.clone() {
             None => WalSegmentArchiveAction::Discard,
@@ -54,7 +54,7 @@ impl WalSegmentArchiveAction {
     pub(crate) fn prepare_archive_command(
         &self,
         directory: &PostgresInstanceDirectory,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
     ) -> Result<String, String> {
         let config = directory.root.join(CONFIG_FILE);
         let WalSegmentArchiveAction::Send(archive, store) = self else {

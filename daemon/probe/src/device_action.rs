@@ -12,7 +12,7 @@ use tiebeam_devices::action_request::{
     BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
 use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
-use tiebeam_devices::site_program::SiteProgram;
+use tiebeam_devices::site_program::SiteDefinedDeviceProgram;
 
 /// Executes the request from standard input once.
 pub async fn main() -> ExitCode {
@@ -87,7 +87,7 @@ async fn reboot_via_ssh(
 
 async fn run_site_program(
     act: &PreparedDeviceRequest,
-    program: &SiteProgram,
+    program: &SiteDefinedDeviceProgram,
     words: &BTreeMap<String, String>,
 ) -> DeviceActionCompletedResult {
     let grant =

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
 };
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::device_state::{self, DeviceState};
@@ -22,7 +22,7 @@ use tiebeam_devices::site_program::SiteProgramCheckResult;
 
 static CELLS: ProbeResultCache<DeviceCheckResult> = ProbeResultCache::new();
 static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
-static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
+static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceHealthCheckReadFailure>> =
     ProbeResultCache::new();
 static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::new();
 /// The last known state of each device, and the time at which it was determined. A probe request
@@ -35,7 +35,7 @@ pub fn state_last_determined_at(device: &str) -> Option<Instant> {
 }
 
 /// Runs the checks of one probe request on one device.
-pub struct DeviceChecker<'a> {
+pub struct SingleDeviceCheckRunner<'a> {
     /// The probe request that the checks belong to.
     pub context: &'a DevicePollContext,
     /// The device to check.
@@ -44,7 +44,7 @@ pub struct DeviceChecker<'a> {
     pub checks: &'a [DeviceCheckKind],
 }
 
-impl DeviceChecker<'_> {
+impl SingleDeviceCheckRunner<'_> {
     /// Runs all checks concurrently.
     pub async fn run_checks(&self) -> DeviceCheckReport {
         let readings =
@@ -176,16 +176,17 @@ impl DeviceChecker<'_> {
         match self.run_cached(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
             Err(failure) if *check == DeviceCheckKind::Ssh => Err(failure),
-            Err(failure) => {
-                Err(DeviceCheckFailure { fault: DeviceCheckFailureKind::Skipped, ..failure })
-            }
+            Err(failure) => Err(DeviceHealthCheckReadFailure {
+                fault: DeviceCheckFailureKind::Skipped,
+                ..failure
+            }),
         }
     }
 
     async fn run_check_program(
         &self,
         name: &str,
-    ) -> Result<SiteProgramCheckResult, DeviceCheckFailure> {
+    ) -> Result<SiteProgramCheckResult, DeviceHealthCheckReadFailure> {
         let DevicePollContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
         let (program, grant) = known

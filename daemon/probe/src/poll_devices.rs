@@ -1,7 +1,7 @@
 //! Runs one read-only probe request (survey), with one task per device and a shared deadline.
 
 use crate::bmc::{self, BmcOperation};
-use crate::device_checker::{self, DeviceChecker};
+use crate::device_checker::{self, SingleDeviceCheckRunner};
 use crate::poll_context::DevicePollContext;
 use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::{net, slurm, ssh, vcenter};
@@ -12,7 +12,7 @@ use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollProbeMessage, DevicePollResult, DeviceProbeKind,
+    DeviceCheckReport, DevicePollResult, DeviceProbeOperation, ProbeProcessPollRequest,
 };
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ static SLURM: ProbeResultCache<DevicePollResult> = ProbeResultCache::new();
 
 /// Runs a read-only probe request and returns a report for each device.
 pub async fn run_probe_request(
-    DevicePollProbeMessage { mut survey, grants, .. }: DevicePollProbeMessage,
+    ProbeProcessPollRequest { mut survey, grants, .. }: ProbeProcessPollRequest,
 ) -> DevicePollResult {
     let mut targets = std::mem::take(&mut survey.targets);
     let fresh = ProbeCacheAgeLimit {
@@ -28,7 +28,7 @@ pub async fn run_probe_request(
         max_age: Duration::from_secs(survey.max_age_s),
     };
     let scope = Arc::new(DevicePollContext { survey, grants, fresh });
-    if scope.survey.question == DeviceProbeKind::Slurm {
+    if scope.survey.question == DeviceProbeOperation::Slurm {
         if scope.survey.counts_jobs {
             return scope
                 .with_deadline(SLURM.get_or_compute("jobs", fresh, slurm::query_nodes_with_jobs()))
@@ -65,28 +65,28 @@ impl DevicePollContext {
         checks: &[DeviceCheckKind],
     ) -> DeviceCheckReport {
         match &self.survey.question {
-            DeviceProbeKind::Checks | DeviceProbeKind::Slurm => {
-                DeviceChecker { context: self, target, checks }.run_checks().await
+            DeviceProbeOperation::Checks | DeviceProbeOperation::Slurm => {
+                SingleDeviceCheckRunner { context: self, target, checks }.run_checks().await
             }
-            DeviceProbeKind::Machine => {
+            DeviceProbeOperation::Machine => {
                 let addresses = net::resolve_all_addresses(&target.address.host).await;
                 DeviceCheckReport {
                     addresses,
                     ..Box::pin(self.query_bmc(target, BmcOperation::Identify)).await
                 }
             }
-            DeviceProbeKind::Firmware(depth) => {
+            DeviceProbeOperation::Firmware(depth) => {
                 Box::pin(self.query_bmc(target, BmcOperation::Inventory(depth))).await
             }
-            DeviceProbeKind::Hosts(name) => {
+            DeviceProbeOperation::Hosts(name) => {
                 let ask =
                     Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
                 self.with_deadline(ask).await.unwrap_or_else(|failure| {
                     DeviceCheckReport::with_all_checks_failed(checks, &failure)
                 })
             }
-            DeviceProbeKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
-            DeviceProbeKind::Discover(credentials) => {
+            DeviceProbeOperation::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
+            DeviceProbeOperation::Discover(credentials) => {
                 Box::pin(self.discover_bmc_credential(target, credentials)).await
             }
         }
@@ -139,7 +139,8 @@ impl DevicePollContext {
                 credential,
                 ..self.query_bmc(&target, BmcOperation::Discover).await
             };
-            if !finding.failures().any(check_result::DeviceCheckFailure::is_login_denied) {
+            if !finding.failures().any(check_result::DeviceHealthCheckReadFailure::is_login_denied)
+            {
                 break;
             }
         }

@@ -8,7 +8,7 @@ use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
 use tiebeam_devices::action_request::{POWER_ON_RESERVE_S, PowerRequest, PreparedDeviceRequest};
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::pdu::ResolvedPduOutlet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -79,7 +79,7 @@ impl MachinePowerController<'_> {
         &self,
         to: PowerRequest,
         needed_s: u64,
-    ) -> Result<(), DeviceCheckFailure> {
+    ) -> Result<(), DeviceHealthCheckReadFailure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let report =
@@ -102,7 +102,10 @@ impl MachinePowerController<'_> {
 
     /// Reads the power state once, and returns whether it equals `power`. With PDU outlets, all
     /// outlets must match.
-    async fn has_power_state(&self, power: PowerRequest) -> Result<bool, DeviceCheckFailure> {
+    async fn has_power_state(
+        &self,
+        power: PowerRequest,
+    ) -> Result<bool, DeviceHealthCheckReadFailure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let systems =

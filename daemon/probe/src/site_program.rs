@@ -5,24 +5,24 @@ use crate::{credential_lookup, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
-use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
+use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunsOn};
 
 /// The failure for a program that timed out.
-pub fn timeout_failure(program: &SiteProgram) -> DeviceCheckFailure {
+pub fn timeout_failure(program: &SiteDefinedDeviceProgram) -> DeviceHealthCheckReadFailure {
     DeviceCheckFailureKind::Silent
         .into_failure(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
 
 /// Runs a program for one device. An error means that the program did not start.
 pub async fn run_site_program(
-    (program, grant): (&SiteProgram, &SiteProgramExecPermission),
+    (program, grant): (&SiteDefinedDeviceProgram, &SiteProgramExecPermission),
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
     let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
@@ -46,7 +46,7 @@ pub async fn run_site_program(
                 limit,
             )
             .await;
-            ended.map_err(|failure| DeviceCheckFailure {
+            ended.map_err(|failure| DeviceHealthCheckReadFailure {
                 fault: DeviceCheckFailureKind::Skipped,
                 ..failure
             })
@@ -58,12 +58,12 @@ pub async fn run_site_program(
 }
 
 async fn run_locally(
-    (program, grant): (&SiteProgram, &SiteProgramExecPermission),
+    (program, grant): (&SiteDefinedDeviceProgram, &SiteProgramExecPermission),
     argv: &[String],
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
     let mut command = subprocess::new_command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
     if let Some((uid, gid)) = grant.account {

@@ -4,7 +4,7 @@ use crate::{credential_lookup, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::pdu::{ResolvedPduOutlet, SnmpOutletOidAndValues};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
@@ -22,7 +22,7 @@ fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> 
 pub async fn read_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
-) -> Result<PowerRequest, DeviceCheckFailure> {
+) -> Result<PowerRequest, DeviceHealthCheckReadFailure> {
     let SnmpOutletOidAndValues { oid, on, off, .. } = &feed.status;
     let value = get_or_set_oid(feed, logins, oid, None).await?;
     let power = [PowerRequest::On, PowerRequest::Off]
@@ -41,7 +41,7 @@ pub async fn switch_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
     to: PowerRequest,
-) -> Result<(), DeviceCheckFailure> {
+) -> Result<(), DeviceHealthCheckReadFailure> {
     let off_oid = feed.control.off_oid.as_ref().filter(|_| to == PowerRequest::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
     get_or_set_oid(feed, logins, oid, Some(power_to_snmp_value(&feed.control, to))).await.map(drop)
@@ -52,7 +52,7 @@ async fn get_or_set_oid(
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,
-) -> Result<i64, DeviceCheckFailure> {
+) -> Result<i64, DeviceHealthCheckReadFailure> {
     let failed = |why: &dyn std::fmt::Display| {
         DeviceCheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
     };

@@ -35,7 +35,7 @@ pub const CRASH_POINTS: [&str; 16] = [
 pub struct OpenFileHandle(pub u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenMode {
+pub enum RaftFileOpenMode {
     /// The file must exist; it is only read.
     Read,
     /// The file must exist; it is read and written.
@@ -52,7 +52,7 @@ pub trait Disk: Send {
     fn list_files(&mut self, folder: &str) -> Result<Vec<String>, DiskError>;
     /// Creates `folder` durably, unless it exists.
     fn create_folder(&mut self, folder: &str) -> Result<(), DiskError>;
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError>;
+    fn open(&mut self, path: &str, mode: RaftFileOpenMode) -> Result<OpenFileHandle, DiskError>;
     /// Closes a file without syncing it.
     fn close(&mut self, file: OpenFileHandle);
     /// Length of a file in bytes.

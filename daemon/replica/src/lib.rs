@@ -19,7 +19,8 @@
 //! use tiebeam_replica::raft_log::RaftLogSettings;
 //! use tiebeam_replica::recovery::{bootstrap, initial_snapshot_meta, recover_data_folder};
 //! use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
-//! use tiebeam_replica::{EntryKind, RaftNodeInput, RaftNode, RaftNodeSettings, RaftNodeOutput};
+//! use tiebeam_replica::{RaftLogEntryKind, RaftNodeInput, RaftNode, RaftNodeSettings,
+//! RaftNodeOutput};
 //!
 //! let disk = MemDisk::new();
 //! let rng = || Box::new(SeededRng::new(7));
@@ -45,7 +46,7 @@
 //!             }
 //!             RaftNodeOutput::Committed(entries) => {
 //!                 for entry in &entries { // apply thread
-//!                     if entry.kind == EntryKind::Normal {
+//!                     if entry.kind == RaftLogEntryKind::Normal {
 //!                         answered = Some(entry.index);
 //!                     }
 //!                 }
@@ -100,7 +101,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod test_driver;
 
-pub use log_types::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+pub use log_types::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
 pub use raft_node::{
     OutgoingRaftMessage, RaftHaltReason, RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings,
     RaftRefusalReason, RaftRoleTermAndLeader, Role,

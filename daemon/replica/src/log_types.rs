@@ -16,7 +16,7 @@ pub struct LogPosition {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EntryKind {
+pub enum RaftLogEntryKind {
     /// An application proposal. The payload is never empty.
     Normal,
     /// A change of membership; the payload is read by [`crate::membership::decode_member_change`].
@@ -33,7 +33,7 @@ pub struct RaftLogEntry {
     pub index: u64,
     /// Term of the leader that proposed the entry.
     pub term: u64,
-    pub kind: EntryKind,
+    pub kind: RaftLogEntryKind,
     /// The proposal, opaque to this crate.
     pub payload: Bytes,
 }

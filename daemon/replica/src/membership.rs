@@ -146,8 +146,8 @@ impl RaftMemberChange {
     }
 }
 
-/// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
-/// proposer's context bytes.
+/// Decodes the payload of an entry of kind [`crate::RaftLogEntryKind::Conf`] into the change and
+/// the proposer's context bytes.
 pub fn decode_member_change(
     payload: &Bytes,
 ) -> Result<(RaftMemberChange, Bytes), RaftMemberChangeError> {

@@ -22,7 +22,7 @@ mod segment_scan;
 #[cfg(test)]
 mod tests;
 
-use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
 use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 pub use error::{
     RaftLogCorruption, RaftLogCorruptionReason, RaftLogError, RaftLogFinding, RaftLogFindingKind,
@@ -513,7 +513,7 @@ fn open_scanned_segment<D: Disk>(
     disk: &mut D,
     found: ScannedRaftLogSegment,
 ) -> Result<PreallocatedRaftSegment, DiskError> {
-    let file = disk.open(&found.path, OpenMode::Write)?;
+    let file = disk.open(&found.path, RaftFileOpenMode::Write)?;
     let ScannedRaftLogSegment { path, sequence, file_len, head, head_slot, .. } = found;
     Ok(PreallocatedRaftSegment { file, path, sequence, file_len, head, head_slot })
 }

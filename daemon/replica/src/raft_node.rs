@@ -22,7 +22,6 @@ mod conf_change;
 mod conf_change_barrier;
 mod disk_stall;
 mod input_output;
-mod leader_priority;
 mod memory_storage;
 mod message_batching;
 mod message_validation;
@@ -33,6 +32,7 @@ mod settings;
 mod test_network;
 #[cfg(test)]
 mod tests;
+mod vote_priority;
 
 use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::Membership;

@@ -251,7 +251,7 @@ pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<RaftLogFinding>, RaftRecovery
 mod tests {
     use super::*;
     use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
-    use crate::log_types::EntryKind;
+    use crate::log_types::RaftLogEntryKind;
     use crate::raft_log::RaftLogFindingKind;
     use crate::snapshot::{save, snapshot_path};
     use bytes::Bytes;
@@ -282,7 +282,7 @@ mod tests {
         let entry = |index| RaftLogEntry {
             index,
             term: 1,
-            kind: EntryKind::Normal,
+            kind: RaftLogEntryKind::Normal,
             payload: payload.clone(),
         };
         let entries = (2..=10).map(entry).collect();

@@ -14,7 +14,7 @@
 //!
 //! A chunk's checksum is seeded with its number, so that swapped chunks are detected.
 
-use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
 use crate::log_types::LogPosition;
 use crate::membership::Membership;
 use crate::raft_log::{RaftLogFinding, RaftLogFindingKind};
@@ -141,7 +141,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let names = disk.list_files(folder).map_err(failed)?;
         remove_files(&mut disk, folder, names.iter().filter(|name| is_temporary_file_name(name)))
             .map_err(failed)?;
-        let file = disk.open(&temporary, OpenMode::Create).map_err(failed)?;
+        let file = disk.open(&temporary, RaftFileOpenMode::Create).map_err(failed)?;
         Ok(SnapshotWriter {
             disk,
             folder: folder.to_owned(),
@@ -277,7 +277,7 @@ pub fn read_and_verify<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, Sn
         }
         SnapshotDefect::Format(found) => SnapshotError::Format { path: path.to_owned(), found },
     };
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
+    let file = disk.open(path, RaftFileOpenMode::Read).map_err(failed)?;
     let content = read_and_decode_file(disk, file);
     disk.close(file);
     content.map_err(failed)?.map_err(unusable)

@@ -7,7 +7,7 @@
 
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
-use crate::log_types::{EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::log_types::{LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
 use crate::membership::{Membership, decode_member_change};
 use crate::raft_log::{RaftLogError, RaftLogSettings, RaftLogWriter};
 use crate::raft_node::{
@@ -60,7 +60,7 @@ pub enum RaftTestDriverResponse {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum TestDriverError {
+pub enum RaftTestDriverError {
     /// A crash point was reached.
     #[error("the node was stopped")]
     Stopped(#[source] DiskError),
@@ -113,11 +113,11 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         disk: &MemDisk,
         settings: &RaftTestDriverSettings,
         state: &A,
-    ) -> Result<(), TestDriverError> {
+    ) -> Result<(), RaftTestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed));
         let meta = initial_snapshot_meta(settings.node.raft_id);
         bootstrap(disk.clone(), settings.log.clone(), rng, meta, &state.snapshot())
-            .map_err(TestDriverError::Recovery)
+            .map_err(RaftTestDriverError::Recovery)
     }
 
     /// Starts the node from its files. The content of `state` is replaced by the recovered state.
@@ -125,14 +125,14 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         disk: &MemDisk,
         settings: RaftTestDriverSettings,
         mut state: A,
-    ) -> Result<Self, TestDriverError> {
+    ) -> Result<Self, RaftTestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed ^ settings.node.run_nonce));
         let found = recover_data_folder(disk.clone(), settings.log.clone(), rng)
-            .map_err(TestDriverError::Recovery)?;
+            .map_err(RaftTestDriverError::Recovery)?;
         state.restore(&found.body);
         let SnapshotMeta { position: mark, membership } = found.start.snapshot.clone();
         let node =
-            RaftNode::new(settings.node.clone(), found.start).map_err(TestDriverError::Node)?;
+            RaftNode::new(settings.node.clone(), found.start).map_err(RaftTestDriverError::Node)?;
         let mut driver = RaftTestDriver {
             settings,
             disk: disk.clone(),
@@ -156,7 +156,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     pub fn process_inputs(
         &mut self,
         inputs: impl IntoIterator<Item = RaftNodeInput>,
-    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, TestDriverError> {
+    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, RaftTestDriverError> {
         for input in inputs {
             self.node.receive_input(input);
         }
@@ -177,7 +177,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         &mut self,
         ticket: u64,
         payload: Bytes,
-    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, TestDriverError> {
+    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, RaftTestDriverError> {
         self.process_inputs([RaftNodeInput::Propose { ticket, payload }])
     }
 
@@ -193,7 +193,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     fn handle_output(
         &mut self,
         output: RaftNodeOutput,
-    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
+    ) -> Result<Vec<RaftNodeInput>, RaftTestDriverError> {
         match output {
             RaftNodeOutput::Persist(group) => self.persist_batch(&group),
             RaftNodeOutput::Committed(entries) => self.apply_entries(&entries),
@@ -229,7 +229,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     fn persist_batch(
         &mut self,
         batch: &RaftLogWriteBatch,
-    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
+    ) -> Result<Vec<RaftNodeInput>, RaftTestDriverError> {
         self.crash_point("persist.before")?;
         if let Err(error) = self.log.append(batch) {
             self.node.receive_input(RaftNodeInput::PersistFailed);
@@ -243,15 +243,15 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     fn apply_entries(
         &mut self,
         entries: &[RaftLogEntry],
-    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
+    ) -> Result<Vec<RaftNodeInput>, RaftTestDriverError> {
         let mut inputs = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "entries are applied without a gap");
             self.crash_point("apply.before")?;
             let reply = match entry.kind {
-                EntryKind::Normal => self.state.apply(entry),
-                EntryKind::Empty => Bytes::new(),
-                EntryKind::Conf => {
+                RaftLogEntryKind::Normal => self.state.apply(entry),
+                RaftLogEntryKind::Empty => Bytes::new(),
+                RaftLogEntryKind::Conf => {
                     let accepted = self.state.accepts_conf_change(entry);
                     if accepted {
                         let (change, _) = decode_member_change(&entry.payload)
@@ -281,7 +281,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         Ok(inputs)
     }
 
-    fn answer_reads(&mut self) -> Result<Vec<RaftNodeInput>, TestDriverError> {
+    fn answer_reads(&mut self) -> Result<Vec<RaftNodeInput>, RaftTestDriverError> {
         let applied = self.applied.index;
         let (ready, waiting): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads).into_iter().partition(|(index, _)| *index <= applied);
@@ -296,7 +296,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         &mut self,
         ticket: u64,
         answer: RaftTestDriverResponse,
-    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
+    ) -> Result<Vec<RaftNodeInput>, RaftTestDriverError> {
         self.crash_point("reply.before")?;
         self.responses.push((ticket, answer));
         self.crash_point("reply.after")?;
@@ -304,7 +304,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     }
 
     /// Takes a snapshot if one is due, and only then compacts the log.
-    fn snapshot_if_due(&mut self) -> Result<(), TestDriverError> {
+    fn snapshot_if_due(&mut self) -> Result<(), RaftTestDriverError> {
         if self.applied.index < self.snapshot_index + self.settings.snapshot_every {
             return Ok(());
         }
@@ -327,8 +327,8 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
         Ok(())
     }
 
-    fn crash_point(&mut self, point: &'static str) -> Result<(), TestDriverError> {
-        self.disk.crash_point(point).map_err(TestDriverError::Stopped)
+    fn crash_point(&mut self, point: &'static str) -> Result<(), RaftTestDriverError> {
+        self.disk.crash_point(point).map_err(RaftTestDriverError::Stopped)
     }
 
     /// Takes the responses that were sent before a crash. Clients have received them even though
@@ -338,7 +338,7 @@ impl<A: TestStateMachine> RaftTestDriver<A> {
     }
 }
 
-fn map_log_error(error: RaftLogError) -> TestDriverError {
+fn map_log_error(error: RaftLogError) -> RaftTestDriverError {
     match error {
         RaftLogError::Append { source, .. }
         | RaftLogError::Persist { source, .. }
@@ -346,20 +346,20 @@ fn map_log_error(error: RaftLogError) -> TestDriverError {
         | RaftLogError::Prepare(source)
             if matches!(source, DiskError::Crashed { .. }) =>
         {
-            TestDriverError::Stopped(source)
+            RaftTestDriverError::Stopped(source)
         }
-        other => TestDriverError::Log(other),
+        other => RaftTestDriverError::Log(other),
     }
 }
 
-fn map_snapshot_error(error: SnapshotError) -> TestDriverError {
+fn map_snapshot_error(error: SnapshotError) -> RaftTestDriverError {
     match error {
         SnapshotError::Write { source, .. } | SnapshotError::Read { source, .. }
             if matches!(source, DiskError::Crashed { .. }) =>
         {
-            TestDriverError::Stopped(source)
+            RaftTestDriverError::Stopped(source)
         }
-        other => TestDriverError::Snapshot(other),
+        other => RaftTestDriverError::Snapshot(other),
     }
 }
 
@@ -450,7 +450,7 @@ mod tests {
         drive.propose(1, payload(1)).unwrap();
         disk.fail_sync_after(0);
         let failed = drive.propose(2, payload(2));
-        assert!(matches!(failed, Err(TestDriverError::Log(_))), "{failed:?}");
+        assert!(matches!(failed, Err(RaftTestDriverError::Log(_))), "{failed:?}");
         assert_eq!(drive.status().halted, Some(RaftHaltReason::PersistFailed));
         let answers = drive.node.step(RaftNodeInput::Propose { ticket: 3, payload: payload(3) });
         assert!(answers.iter().any(|one| matches!(one, RaftNodeOutput::Refused { ticket: 3, .. })));

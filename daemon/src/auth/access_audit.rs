@@ -1,7 +1,7 @@
 //! Audits access events outside [`Authenticator::login`]: denied calls, reads of secrets and of job
 //! records, console codes and failed joins.
 
-use super::login_throttle::SourceNetwork;
+use super::login_throttle::LoginThrottleSubnet;
 use super::{AccessAuditEventKind, Authenticator, lock};
 
 impl Authenticator {
@@ -32,7 +32,7 @@ impl Authenticator {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
             "",
-            &SourceNetwork::from_source(source),
+            &LoginThrottleSubnet::from_source(source),
             self.now_ms(),
         );
         tokio::time::sleep(delay).await;

@@ -1,6 +1,6 @@
 //! Authenticates callers by an API token, which the job `token_create` issues.
 
-use super::login_throttle::SourceNetwork;
+use super::login_throttle::LoginThrottleSubnet;
 use super::{AccessAuditEventKind, AuthenticatedLogin, Authenticator, LoginDenied, new_login};
 use crate::local::keys::hash_one_time_secret;
 use std::time::Instant;
@@ -36,7 +36,9 @@ impl Authenticator {
                     source,
                     Some(&object),
                 );
-                Err(self.delay_rejection("", &SourceNetwork::from_source(source), began).await)
+                Err(self
+                    .delay_rejection("", &LoginThrottleSubnet::from_source(source), began)
+                    .await)
             }
         }
     }

@@ -63,7 +63,7 @@ impl AccessAuditEventKind {
 type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AuditRecordingOptions {
+pub struct AuditEventAggregationOptions {
     /// The last applied raft log index, which is stored with the audit record. If it is set, the
     /// first of several identical events is recorded immediately. It is `None` if the cluster's
     /// feature level does not support immediate records.
@@ -74,7 +74,7 @@ pub struct AuditRecordingOptions {
     pub is_user: bool,
 }
 
-struct PendingAuditRecord {
+struct RepeatedAuditEventAggregate {
     after: Option<u64>,
     since_ms: u64,
     time: Time,
@@ -87,7 +87,7 @@ struct PendingAuditRecord {
 /// Audit events that are being aggregated into records.
 #[derive(Default)]
 pub struct AuditBuffer {
-    open: BTreeMap<AuditAggregationKey, PendingAuditRecord>,
+    open: BTreeMap<AuditAggregationKey, RepeatedAuditEventAggregate>,
     /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
@@ -116,7 +116,7 @@ impl AuditBuffer {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        AuditRecordingOptions { after, is_user }: AuditRecordingOptions,
+        AuditEventAggregationOptions { after, is_user }: AuditEventAggregationOptions,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, source_without_port(source), user, None);
@@ -146,7 +146,7 @@ impl AuditBuffer {
             open.count = open.count.saturating_add(1);
             return None;
         }
-        let open = PendingAuditRecord {
+        let open = RepeatedAuditEventAggregate {
             after,
             since_ms: now_ms,
             time,
@@ -155,7 +155,8 @@ impl AuditBuffer {
             is_followed: false,
         };
         let first = after.map(|_| build_record(&key, &open));
-        self.open.insert(key, PendingAuditRecord { count: u64::from(first.is_none()), ..open });
+        self.open
+            .insert(key, RepeatedAuditEventAggregate { count: u64::from(first.is_none()), ..open });
         first
     }
 
@@ -236,7 +237,7 @@ impl AuditBuffer {
 
     fn take_records(
         &mut self,
-        is_complete: impl Fn(&PendingAuditRecord) -> bool,
+        is_complete: impl Fn(&RepeatedAuditEventAggregate) -> bool,
         with_suppressed: bool,
     ) -> Vec<AuditRecord> {
         let complete = self.open.extract_if(.., |_, open| is_complete(open));
@@ -256,7 +257,7 @@ impl AuditBuffer {
 
 fn build_record(
     (kind, source, user, _): &AuditAggregationKey,
-    open: &PendingAuditRecord,
+    open: &RepeatedAuditEventAggregate,
 ) -> AuditRecord {
     AuditRecord {
         format: FORMAT,
@@ -286,7 +287,8 @@ fn sanitize_and_truncate(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const AT_ONCE: AuditRecordingOptions = AuditRecordingOptions { after: Some(7), is_user: true };
+    const AT_ONCE: AuditEventAggregationOptions =
+        AuditEventAggregationOptions { after: Some(7), is_user: true };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
@@ -296,7 +298,7 @@ mod tests {
             source,
             None,
             (now_ms, time),
-            AuditRecordingOptions::default(),
+            AuditEventAggregationOptions::default(),
         );
     }
 
@@ -319,7 +321,7 @@ mod tests {
             "10.0.0.7:1",
             object,
             at,
-            AuditRecordingOptions::default(),
+            AuditEventAggregationOptions::default(),
         );
         assert!(collection.drain_due_records(9_999).is_empty());
         let records = collection.drain_due_records(10_000);

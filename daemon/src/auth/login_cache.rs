@@ -5,7 +5,7 @@
 //! per-process key. No password is stored, and a change of password or rights invalidates all older
 //! entries. The caller supplies the time.
 
-use crate::local::keys::NodeKeyError;
+use crate::local::keys::NodeKeyFilesError;
 use crate::local::keys::cluster_key::random_bytes;
 use ring::hmac;
 use std::{
@@ -46,11 +46,11 @@ pub enum LoginVerificationResult {
 pub struct VerifiedCredentialCache {
     secret: hmac::Key,
     entries_max: usize,
-    inner: Mutex<LoginCacheState>,
+    inner: Mutex<VerifiedCredentialCacheState>,
 }
 
 #[derive(Default)]
-struct LoginCacheState {
+struct VerifiedCredentialCacheState {
     /// The expiry time of each entry, in milliseconds.
     expires: HashMap<LoginCacheKey, u64>,
     /// The keys, oldest first. A sequence number orders those that expire in the same millisecond.
@@ -64,7 +64,7 @@ impl VerifiedCredentialCache {
     ///
     /// # Errors
     /// The system's random source failed.
-    pub fn new(entries_max: usize) -> Result<VerifiedCredentialCache, NodeKeyError> {
+    pub fn new(entries_max: usize) -> Result<VerifiedCredentialCache, NodeKeyFilesError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
         Ok(VerifiedCredentialCache { secret, entries_max, inner: Mutex::default() })
     }
@@ -116,7 +116,7 @@ impl VerifiedCredentialCache {
             return CachedOrFreshVerification::Cached;
         }
         let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
-        let guard = LoginCacheCleanupGuard { cache: self, key, cell };
+        let guard = InFlightLoginVerificationGuard { cache: self, key, cell };
         let result = *guard.cell.get_or_init(verify).await;
         if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
@@ -124,14 +124,14 @@ impl VerifiedCredentialCache {
         CachedOrFreshVerification::Verified(result)
     }
 
-    fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
+    fn lock(&self) -> MutexGuard<'_, VerifiedCredentialCacheState> {
         // Nothing panics while holding this lock. If the lock were poisoned anyway, the worst
         // result would be one extra password hash.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl LoginCacheState {
+impl VerifiedCredentialCacheState {
     fn insert(&mut self, key: LoginCacheKey, now_ms: u64, entries_max: usize) {
         if self.expires.get(&key).is_some_and(|expires| now_ms < *expires) {
             return;
@@ -153,13 +153,13 @@ impl LoginCacheState {
 }
 
 /// Cleans up the entry of an in-flight verification when a call finishes or is cancelled.
-struct LoginCacheCleanupGuard<'a> {
+struct InFlightLoginVerificationGuard<'a> {
     cache: &'a VerifiedCredentialCache,
     key: LoginCacheKey,
     cell: Arc<OnceCell<LoginVerificationResult>>,
 }
 
-impl Drop for LoginCacheCleanupGuard<'_> {
+impl Drop for InFlightLoginVerificationGuard<'_> {
     fn drop(&mut self) {
         let mut inner = self.cache.lock();
         let ours = inner.in_flight.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));

@@ -32,17 +32,17 @@ const ATTEMPTS_PER_SOURCE: u32 = 16;
 
 /// The network of a caller, which the throttle treats as one source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SourceNetwork(String);
+pub struct LoginThrottleSubnet(String);
 
-impl SourceNetwork {
+impl LoginThrottleSubnet {
     /// The /24 or /64 network of an IP address, with or without a port. Any other string is used as
     /// is, up to 64 characters.
-    pub fn from_source(source: &str) -> SourceNetwork {
+    pub fn from_source(source: &str) -> LoginThrottleSubnet {
         let address = source.parse::<SocketAddr>().map(|address| address.ip());
         let Ok(address) = address.or_else(|_| source.parse::<IpAddr>()) else {
-            return SourceNetwork(source.chars().take(64).collect());
+            return LoginThrottleSubnet(source.chars().take(64).collect());
         };
-        SourceNetwork(match address.to_canonical() {
+        LoginThrottleSubnet(match address.to_canonical() {
             IpAddr::V4(address) => {
                 let [a, b, c, _] = address.octets();
                 format!("{a}.{b}.{c}.0/24")
@@ -55,7 +55,7 @@ impl SourceNetwork {
     }
 }
 
-type ThrottleKey = (String, SourceNetwork);
+type ThrottleKey = (String, LoginThrottleSubnet);
 
 #[derive(Clone, Copy)]
 struct LoginFailureStreak {
@@ -72,7 +72,7 @@ pub struct LoginThrottle {
     order: BTreeMap<(u64, u64), ThrottleKey>,
     sequence: u64,
     attempts: HashMap<ThrottleKey, u32>,
-    attempts_of_source: HashMap<SourceNetwork, u32>,
+    attempts_of_source: HashMap<LoginThrottleSubnet, u32>,
 }
 
 impl LoginThrottle {
@@ -80,7 +80,7 @@ impl LoginThrottle {
     ///
     /// Each successful call must be paired with [`LoginThrottle::end_attempt`].
     #[must_use]
-    pub fn begin_attempt(&mut self, user: &str, network: &SourceNetwork) -> bool {
+    pub fn begin_attempt(&mut self, user: &str, network: &LoginThrottleSubnet) -> bool {
         let pair = (user.to_owned(), network.clone());
         let of_pair = self.attempts.get(&pair).copied().unwrap_or(0);
         let of_source = self.attempts_of_source.get(network).copied().unwrap_or(0);
@@ -92,14 +92,19 @@ impl LoginThrottle {
         true
     }
 
-    pub fn end_attempt(&mut self, user: &str, network: &SourceNetwork) {
+    pub fn end_attempt(&mut self, user: &str, network: &LoginThrottleSubnet) {
         decrement_count(&mut self.attempts, (user.to_owned(), network.clone()));
         decrement_count(&mut self.attempts_of_source, network.clone());
     }
 
     /// Counts a failure and returns the delay of its response, measured from the arrival of the
     /// request.
-    pub fn record_failure(&mut self, user: &str, network: &SourceNetwork, now_ms: u64) -> Duration {
+    pub fn record_failure(
+        &mut self,
+        user: &str,
+        network: &LoginThrottleSubnet,
+        now_ms: u64,
+    ) -> Duration {
         let pair = (user.to_owned(), network.clone());
         let before = self.failures.remove(&pair);
         if let Some(before) = before {
@@ -120,7 +125,7 @@ impl LoginThrottle {
     }
 
     /// Clears the failures of a user and source after a successful login.
-    pub fn clear_failures(&mut self, user: &str, network: &SourceNetwork) {
+    pub fn clear_failures(&mut self, user: &str, network: &LoginThrottleSubnet) {
         let pair = (user.to_owned(), network.clone());
         if let Some(before) = self.failures.remove(&pair) {
             self.order.remove(&(before.last_ms, before.sequence));
@@ -144,7 +149,7 @@ mod tests {
     #[test]
     fn delays_grow_with_failures_in_a_row_and_never_reach_two_seconds() {
         let mut throttle = LoginThrottle::default();
-        let here = SourceNetwork::from_source("10.0.0.7:51544");
+        let here = LoginThrottleSubnet::from_source("10.0.0.7:51544");
         let delays: Vec<_> =
             (0..50).map(|now| throttle.record_failure("admin", &here, now).as_millis()).collect();
         assert_eq!(delays[..5], [250, 500, 1000, 1750, 1750]);
@@ -161,12 +166,12 @@ mod tests {
     #[test]
     fn another_source_or_user_is_not_slowed() {
         let mut throttle = LoginThrottle::default();
-        let attacker = SourceNetwork::from_source("10.0.0.7:51544");
+        let attacker = LoginThrottleSubnet::from_source("10.0.0.7:51544");
         for now in 0..100 {
             throttle.record_failure("admin", &attacker, now);
             let _ = throttle.begin_attempt("admin", &attacker);
         }
-        let shared_address = SourceNetwork::from_source("10.0.1.7:51544");
+        let shared_address = LoginThrottleSubnet::from_source("10.0.1.7:51544");
         assert!(throttle.begin_attempt("admin", &shared_address));
         assert_eq!(throttle.record_failure("admin", &shared_address, 100), DELAYS[0]);
         assert_eq!(throttle.record_failure("alice", &attacker, 100), DELAYS[0]);
@@ -175,12 +180,12 @@ mod tests {
     #[test]
     fn concurrent_attempts_are_limited_per_pair_and_per_source() {
         let mut throttle = LoginThrottle::default();
-        let here = SourceNetwork::from_source("10.0.0.7");
+        let here = LoginThrottleSubnet::from_source("10.0.0.7");
         let begun = (0..10).filter(|_| throttle.begin_attempt("admin", &here)).count();
         assert_eq!(begun, 4);
         let begun = (0..100).filter(|n| throttle.begin_attempt(&format!("u{n}"), &here)).count();
         assert_eq!(begun, 12);
-        assert!(throttle.begin_attempt("admin", &SourceNetwork::from_source("10.9.0.7")));
+        assert!(throttle.begin_attempt("admin", &LoginThrottleSubnet::from_source("10.9.0.7")));
         for _ in 0..4 {
             throttle.end_attempt("admin", &here);
         }
@@ -192,7 +197,8 @@ mod tests {
     fn the_memory_is_bounded() {
         let mut throttle = LoginThrottle::default();
         for n in 0..PAIRS_MAX as u64 + 500 {
-            let network = SourceNetwork::from_source(&format!("10.{}.{}.1", n / 250, n % 250));
+            let network =
+                LoginThrottleSubnet::from_source(&format!("10.{}.{}.1", n / 250, n % 250));
             throttle.record_failure("admin", &network, n);
             if throttle.begin_attempt("admin", &network) {
                 throttle.end_attempt("admin", &network);
@@ -212,7 +218,7 @@ mod tests {
             ("2001:db8:1:2::", "2001:db8:1:2::/64"),
             ("unix:11:1000:77", "unix:11:1000:77"),
         ] {
-            assert_eq!(SourceNetwork::from_source(source).0, network, "{source}");
+            assert_eq!(LoginThrottleSubnet::from_source(source).0, network, "{source}");
         }
     }
 }

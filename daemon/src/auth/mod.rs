@@ -20,13 +20,13 @@ pub use audit_buffer::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::cert_parsing::is_user_name;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError};
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
 use audit_buffer::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
 use login_cache::{CachedOrFreshVerification, LoginVerificationResult, VerifiedCredentialCache};
-use login_throttle::{LoginThrottle, SourceNetwork};
+use login_throttle::{LoginThrottle, LoginThrottleSubnet};
 use password::{PasswordService, PasswordVerdict};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -159,12 +159,12 @@ impl Authenticator {
         users: Arc<dyn UserAccountLookup>,
         keys: Arc<ClusterKeyRingHandle>,
         observations: Arc<ObservationSpool>,
-    ) -> Result<Authenticator, NodeKeyError> {
+    ) -> Result<Authenticator, NodeKeyFilesError> {
         Ok(Authenticator {
             users,
             keys,
             passwords: PasswordService::new()
-                .map_err(|_| NodeKeyError::Crypto("hash a password"))?,
+                .map_err(|_| NodeKeyFilesError::Crypto("hash a password"))?,
             cache: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             audited: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
@@ -239,7 +239,7 @@ impl Authenticator {
         source: &str,
     ) -> Result<AuthenticatedLogin, LoginDenied> {
         let began = Instant::now();
-        let network = SourceNetwork::from_source(source);
+        let network = LoginThrottleSubnet::from_source(source);
         // An invalid user name is not stored, because it may be a password.
         let user = if is_user_name(user_input) { user_input } else { "" };
         let account = self.users.account_by_name(user);
@@ -314,7 +314,7 @@ impl Authenticator {
     async fn audit_and_delay_rejection(
         &self,
         user: &str,
-        network: &SourceNetwork,
+        network: &LoginThrottleSubnet,
         source: &str,
         began: Instant,
     ) -> LoginDenied {
@@ -325,7 +325,7 @@ impl Authenticator {
     async fn delay_rejection(
         &self,
         user: &str,
-        network: &SourceNetwork,
+        network: &LoginThrottleSubnet,
         began: Instant,
     ) -> LoginDenied {
         let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
@@ -346,7 +346,7 @@ impl Authenticator {
         is_right: bool,
         source: &str,
     ) -> Result<AuthenticatedCaller, LoginDenied> {
-        let network = SourceNetwork::from_source(source);
+        let network = LoginThrottleSubnet::from_source(source);
         // A failed attempt counts towards the concurrency limit until its delay has passed. Bucket
         // passwords have no slow hash, so nothing else limits the rate of guesses.
         let login = format!("{user} {password_key}");
@@ -393,7 +393,12 @@ impl Authenticator {
             // Throttle only tokens without a valid MAC, since they may be guesses. An expired or
             // revoked token is not a guess.
             (Err(BearerTokenError::Foreign), _) => Err(self
-                .audit_and_delay_rejection("", &SourceNetwork::from_source(source), source, began)
+                .audit_and_delay_rejection(
+                    "",
+                    &LoginThrottleSubnet::from_source(source),
+                    source,
+                    began,
+                )
                 .await),
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
@@ -540,7 +545,7 @@ impl Authenticator {
         let after = self.users.immediate_audit_log_index();
         let is_user = self.users.account_by_name(user).is_some();
         let at = (self.now_ms(), wall_time());
-        let context = audit_buffer::AuditRecordingOptions { after, is_user };
+        let context = audit_buffer::AuditEventAggregationOptions { after, is_user };
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }
@@ -552,9 +557,9 @@ impl Authenticator {
         // so each process would otherwise be audited separately.
         let is_local = matches!(via, AuthMethod::Unix { .. });
         let network = if is_local {
-            SourceNetwork::from_source("unix")
+            LoginThrottleSubnet::from_source("unix")
         } else {
-            SourceNetwork::from_source(source)
+            LoginThrottleSubnet::from_source(source)
         };
         let origin = format!("{}\0{network:?}", via.name());
         let key =
@@ -588,7 +593,7 @@ fn new_login(account: LoginAccount, via: AuthMethod) -> AuthenticatedLogin {
 struct LoginThrottleSlotGuard<'a> {
     throttle: &'a Mutex<LoginThrottle>,
     user: &'a str,
-    network: &'a SourceNetwork,
+    network: &'a LoginThrottleSubnet,
 }
 
 impl<'a> LoginThrottleSlotGuard<'a> {
@@ -597,7 +602,7 @@ impl<'a> LoginThrottleSlotGuard<'a> {
     async fn begin(
         throttle: &'a Mutex<LoginThrottle>,
         user: &'a str,
-        network: &'a SourceNetwork,
+        network: &'a LoginThrottleSubnet,
     ) -> Option<LoginThrottleSlotGuard<'a>> {
         for _ in 0..SLOT_RETRIES {
             if lock(throttle).begin_attempt(user, network) {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{ConfigMapKey, ConfigMapNode, ConfigNode, Hash};
+use tiebeam_core::config_tree::{ConfigMapKey, ConfigMapNode, ConfigTreeNode, Hash};
 use tiebeam_proto::canonical::hex;
 use tiebeam_proto::jobfile;
 use tiebeam_proto::report;
@@ -47,15 +47,15 @@ pub enum ClusterYamlWriteError {
 /// Caches the rendered children of each section by hash, because most of a configuration is
 /// unchanged in the next revision.
 #[derive(Default)]
-struct YamlRenderCache(BTreeMap<(ConfigMapKey, ConfigMapKey), (Hash, String)>);
+struct ConfigYamlRenderCache(BTreeMap<(ConfigMapKey, ConfigMapKey), (Hash, String)>);
 
-impl YamlRenderCache {
+impl ConfigYamlRenderCache {
     /// Returns the YAML of one child of a section, indented by two spaces.
     fn get_or_render(
         &mut self,
         section: &ConfigMapKey,
         name: &ConfigMapKey,
-        node: &ConfigNode,
+        node: &ConfigTreeNode,
     ) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
@@ -85,7 +85,7 @@ fn render_yaml_entry(name: &str, value: Value) -> String {
 
 /// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
 /// in one pass.
-fn render_config_body(root: &ConfigMapNode, cache: &mut YamlRenderCache) -> String {
+fn render_config_body(root: &ConfigMapNode, cache: &mut ConfigYamlRenderCache) -> String {
     if root.is_empty() {
         return "{}\n".to_owned();
     }
@@ -108,10 +108,10 @@ fn render_config_body(root: &ConfigMapNode, cache: &mut YamlRenderCache) -> Stri
 
 /// Renders the content of the published file for `state`.
 pub fn render_cluster_yaml(state: &State) -> String {
-    render_file_with_cache(state, &mut YamlRenderCache::default())
+    render_file_with_cache(state, &mut ConfigYamlRenderCache::default())
 }
 
-fn render_file_with_cache(state: &State, cache: &mut YamlRenderCache) -> String {
+fn render_file_with_cache(state: &State, cache: &mut ConfigYamlRenderCache) -> String {
     let revision = state.revision;
     let body = state
         .config
@@ -130,7 +130,7 @@ fn render_file_with_cache(state: &State, cache: &mut YamlRenderCache) -> String 
 fn write_revision_files(
     folder: &Path,
     state: &State,
-    cache: &mut YamlRenderCache,
+    cache: &mut ConfigYamlRenderCache,
 ) -> Result<String, ClusterYamlWriteError> {
     let text = render_file_with_cache(state, cache);
     durable_file::ensure_dir(folder, 0o700).map_err(ClusterYamlWriteError::Write)?;
@@ -193,7 +193,7 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
     }
     let mut due = engine.applied.watch_due_work();
     let mut last: Option<(u64, String)> = None;
-    let cache = Arc::new(Mutex::new(YamlRenderCache::default()));
+    let cache = Arc::new(Mutex::new(ConfigYamlRenderCache::default()));
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     loop {
         let state = engine.applied.state();
@@ -221,7 +221,7 @@ async fn publish_cluster_yaml(
     folder: &Path,
     state: Arc<State>,
     last: Option<(u64, String)>,
-    cache: &Arc<Mutex<YamlRenderCache>>,
+    cache: &Arc<Mutex<ConfigYamlRenderCache>>,
 ) -> Option<(u64, String)> {
     // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
@@ -288,7 +288,8 @@ fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let renamed = std::fs::rename(folder.join(FILE), &backup);
     let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
-    let paths = super::manual_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
+    let paths =
+        super::cluster_yaml_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
     crate::background::clock_and_edit_notices::report_manual_edit(engine, revision, name, paths);
     match renamed {
         Ok(()) => tracing::warn!(
@@ -338,7 +339,7 @@ mod tests {
 
     #[test]
     fn cached_rendering_matches_rendering_in_one_pass() {
-        let mut pieces = YamlRenderCache::default();
+        let mut pieces = ConfigYamlRenderCache::default();
         let mut tree = ConfigTree::new();
         let mut check = |tree: &ConfigTree| {
             let whole = jobfile::yaml(&tree.root().to_redacted_value());

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
-use tiebeamd_host::managed_files::install_record::{FOLDER, LockedTemplateFolder};
+use tiebeamd_host::managed_files::install_record::{FOLDER, LockedTemplateInstallRecordDir};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -21,7 +21,9 @@ pub fn drifted_files() -> BTreeMap<String, Vec<String>> {
 fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
     let mut drifted = BTreeMap::new();
     for entry in engine.data.join(FOLDER).read_dir().into_iter().flatten().flatten() {
-        let Some(folder) = LockedTemplateFolder::try_lock(&entry.path()) else { continue };
+        let Some(folder) = LockedTemplateInstallRecordDir::try_lock(&entry.path()) else {
+            continue;
+        };
         let name = entry.file_name().to_string_lossy().into_owned();
         let state = engine.applied.state();
         if state.config.get_by_segments(&[SECTION, &name]).is_some() {

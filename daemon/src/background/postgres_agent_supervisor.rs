@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_databases::agent_protocol::{PostgresAgentInput, PostgresInstanceSpec};
+use tiebeam_databases::agent_protocol::{PostgresAgentDesiredStateMessage, PostgresInstanceSpec};
 use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDatabase};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
@@ -26,7 +26,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Starts an agent for each database instance that the replicated state assigns to this node, and
 /// keeps the agents' input up to date. Runs until the node stops.
 pub async fn run_database_agents(engine: Arc<Engine>) {
-    let mut agents: BTreeMap<String, watch::Sender<PostgresAgentInput>> = BTreeMap::new();
+    let mut agents: BTreeMap<String, watch::Sender<PostgresAgentDesiredStateMessage>> =
+        BTreeMap::new();
     while !engine.stop.is_cancelled() {
         let state = engine.applied.state();
         // Send nothing while this node still replays its log. An agent could otherwise get a
@@ -64,7 +65,10 @@ pub async fn wait_for_database_change(engine: &Engine, known: &State) {
 }
 
 /// The input for each of this node's agents, by the database's id.
-fn build_agent_inputs(engine: &Engine, state: &State) -> BTreeMap<String, PostgresAgentInput> {
+fn build_agent_inputs(
+    engine: &Engine,
+    state: &State,
+) -> BTreeMap<String, PostgresAgentDesiredStateMessage> {
     let input = |database: ResolvedDatabase| {
         Some((database.config.id.clone(), build_agent_input(engine, state, &database)?))
     };
@@ -75,7 +79,7 @@ fn build_agent_input(
     engine: &Engine,
     state: &State,
     database: &ResolvedDatabase,
-) -> Option<PostgresAgentInput> {
+) -> Option<PostgresAgentDesiredStateMessage> {
     let node = engine.identity.node_id;
     let raft_id = state.members.get(&node)?.raft_id;
     let has_master = engine.cluster.online_leader().is_some();
@@ -88,7 +92,7 @@ fn build_agent_input(
     let settings = engine.settings.load();
     let listen = settings.listen.ip();
     let host = |node| Some((node, database_config::node_host(state, node)?));
-    Some(PostgresAgentInput {
+    Some(PostgresAgentDesiredStateMessage {
         spec,
         settings: settings.databases.clone(),
         disk: database.volume.disk.clone(),
@@ -110,7 +114,7 @@ fn build_agent_input(
 async fn keep_agent_running(
     engine: Arc<Engine>,
     id: String,
-    mut inputs: watch::Receiver<PostgresAgentInput>,
+    mut inputs: watch::Receiver<PostgresAgentDesiredStateMessage>,
 ) {
     while let Err(error) = run_agent_process(&engine, &id, &mut inputs).await {
         tracing::warn!(database = id, %error, "a database's agent has ended, and is started again");
@@ -129,7 +133,7 @@ async fn keep_agent_running(
 async fn run_agent_process(
     engine: &Engine,
     id: &str,
-    inputs: &mut watch::Receiver<PostgresAgentInput>,
+    inputs: &mut watch::Receiver<PostgresAgentDesiredStateMessage>,
 ) -> io::Result<()> {
     let program = engine.host.daemon_binary_path();
     let mut child =

@@ -38,7 +38,9 @@ use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgr
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::membership::RaftId;
-use tiebeam_executor::commit_wait::{self, MemberApplyWaitTracker, MemberProgressSource};
+use tiebeam_executor::change_propagation_wait::{
+    self, MemberApplyWaitTracker, MemberProgressSource,
+};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::compaction::DurableHistoryRange;
 use tokio::sync::{Notify, watch};
@@ -374,7 +376,7 @@ impl ClusterHandle {
     /// still joining. Returns 0 without a quorum.
     fn min_applied_index(&self) -> u64 {
         let term = self.role.borrow().term;
-        commit_wait::lowest_applied_index(
+        change_propagation_wait::lowest_applied_index(
             &self.applied.state(),
             self.node_id(),
             &self.member_progress_source(term),

@@ -31,7 +31,7 @@ pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: Controlle
     loop {
         let ended = run_job_as_root(&engine, job.name, &job.params, &job.reason).await;
         if let (Err(why), Some((kind, subject))) = (ended, &job.problem) {
-            let open = || engine.retry_errors.register_task(kind, subject.clone());
+            let open = || engine.background_task_errors.register_task(kind, subject.clone());
             retry_error.get_or_insert_with(open).set_error(why);
         }
         tokio::time::sleep(pause).await;

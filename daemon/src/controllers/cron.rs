@@ -1,7 +1,7 @@
 //! Starts the runs of schedules when they are due.
 
 use crate::engine::Engine;
-use crate::engine::retry_errors::TaskLastErrorHandle;
+use crate::engine::background_task_errors::TaskLastErrorHandle;
 use crate::local::wall_clock::time_zone;
 use crate::pipeline::scheduled_run::submit_due_scheduled_run;
 use futures_util::future::join_all;
@@ -26,7 +26,7 @@ impl CronController {
         if !self.timer.lacks_time_zone() {
             self.zone_problem = None;
         } else if self.zone_problem.is_none() {
-            let slot = engine.retry_errors.register_task("time_zone", String::new());
+            let slot = engine.background_task_errors.register_task("time_zone", String::new());
             slot.set_error(
                 "a schedule does not run, because the master lacks its time zone".into(),
             );

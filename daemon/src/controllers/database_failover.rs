@@ -14,7 +14,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::database_failover::DatabaseStepProposal;
+use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_databases::database_config::{self, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
@@ -78,7 +78,7 @@ async fn run_failover_for_term(engine: &Arc<Engine>) {
                 controller.next_step(&health.database, &health.instances, now_ms, &node_name)
             {
                 tracing::info!(database = name, epoch, ?step, "a failover step is proposed");
-                let proposal = DatabaseStepProposal { name: name.clone(), id, epoch, step };
+                let proposal = DatabaseFailoverStepProposal { name: name.clone(), id, epoch, step };
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
             }
             if let Some(archive) = health.wal_archive_to_abandon() {

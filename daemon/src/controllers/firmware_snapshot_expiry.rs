@@ -6,21 +6,23 @@ use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FirmwareSnapshotExpiry {
+pub(super) struct FirmwareSnapshotDeletionDeadline {
     name: String,
     expires: Time,
 }
 
-pub(super) fn snapshots_with_expiry(state: &State) -> impl Iterator<Item = FirmwareSnapshotExpiry> {
+pub(super) fn snapshots_with_expiry(
+    state: &State,
+) -> impl Iterator<Item = FirmwareSnapshotDeletionDeadline> {
     let snapshots =
         state.config.get_by_segments(&["firmware", "snapshots"]).and_then(|node| node.as_map());
     snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {
         let expires = Time::parse(entry.string_field("expires")?)?;
-        Some(FirmwareSnapshotExpiry { name: name.to_string(), expires })
+        Some(FirmwareSnapshotDeletionDeadline { name: name.to_string(), expires })
     })
 }
 
-impl FirmwareSnapshotExpiry {
+impl FirmwareSnapshotDeletionDeadline {
     pub fn has_expired(&self, now: Time) -> bool {
         now >= self.expires
     }

@@ -17,7 +17,7 @@ use crate::engine::Engine;
 use controller_job_runner::ControllerJobRequest;
 use cron::CronController;
 use device_return_to_service::DeviceReservedByJob;
-use firmware_snapshot_expiry::FirmwareSnapshotExpiry;
+use firmware_snapshot_expiry::FirmwareSnapshotDeletionDeadline;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use tiebeam_core::State;
 use tiebeam_jobs::templates::due_rollouts::{AutoRolloutTemplateCache, DueTemplateRollout};
 use tiebeam_proto::time::Time;
 use tokio_util::task::AbortOnDropHandle;
-use unconfirmed_change_revert::ConfigChangeToRevert;
+use unconfirmed_change_revert::UnconfirmedChangeDueForRevert;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,8 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ControllerJobTrigger {
     Return(DeviceReservedByJob),
-    Expiry(FirmwareSnapshotExpiry),
-    Revert(ConfigChangeToRevert),
+    Expiry(FirmwareSnapshotDeletionDeadline),
+    Revert(UnconfirmedChangeDueForRevert),
     Rollout(DueTemplateRollout),
 }
 

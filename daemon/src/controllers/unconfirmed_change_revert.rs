@@ -9,7 +9,7 @@ use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ConfigChangeToRevert {
+pub(super) struct UnconfirmedChangeDueForRevert {
     job: Arc<str>,
     failed_rollout: Option<Arc<str>>,
 }
@@ -18,15 +18,15 @@ pub(super) fn changes_to_revert(
     state: &State,
     now: ClusterAndWallTime,
     templates: &AutoRolloutTemplateCache,
-) -> impl Iterator<Item = ConfigChangeToRevert> {
+) -> impl Iterator<Item = UnconfirmedChangeDueForRevert> {
     state.unconfirmed.values().filter_map(move |change| {
         let failed_rollout = templates.failed_rollout_for_change(state, change);
         let is_due = failed_rollout.is_some() || change.remaining_us(now) == 0;
-        is_due.then(|| ConfigChangeToRevert { job: change.job.clone(), failed_rollout })
+        is_due.then(|| UnconfirmedChangeDueForRevert { job: change.job.clone(), failed_rollout })
     })
 }
 
-impl ConfigChangeToRevert {
+impl UnconfirmedChangeDueForRevert {
     pub fn to_revert_job(&self) -> ControllerJobRequest {
         ControllerJobRequest {
             name: "config_revert",

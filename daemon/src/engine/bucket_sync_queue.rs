@@ -7,17 +7,17 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, BucketFiles};
-use tiebeamd_store::keyed_limiter::KeyedLimiter;
+use tiebeamd_store::keyed_limiter::OneTaskPerKeyLimiter;
 use tokio::sync::Notify;
 
-pub struct BucketSyncQueue {
-    files: Mutex<BucketSyncQueueState>,
+pub struct LocalBucketFileSyncQueue {
+    files: Mutex<LocalBucketFileSyncState>,
     /// Notified when paths are queued without a change of State.
     pub queued: Notify,
     /// Lets one task at a time work on a path.
-    pub paths: Arc<KeyedLimiter>,
+    pub paths: Arc<OneTaskPerKeyLimiter>,
     /// Ensures that only one task at a time downloads the content with a given digest.
-    pub digests: Arc<KeyedLimiter>,
+    pub digests: Arc<OneTaskPerKeyLimiter>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum BucketFileSyncFailure {
 }
 
 #[derive(Default)]
-pub struct BucketSyncQueueState {
+pub struct LocalBucketFileSyncState {
     /// The list of bucket files at the last comparison with the replicated state. Each file in it
     /// is either synced, in `queue` or in `failures`. The list is `None` until the node has caught
     /// up.
@@ -40,19 +40,19 @@ pub struct BucketSyncQueueState {
     pub folder_error: Option<String>,
 }
 
-impl Default for BucketSyncQueue {
-    fn default() -> BucketSyncQueue {
-        BucketSyncQueue {
+impl Default for LocalBucketFileSyncQueue {
+    fn default() -> LocalBucketFileSyncQueue {
+        LocalBucketFileSyncQueue {
             files: Mutex::default(),
             queued: Notify::new(),
-            paths: KeyedLimiter::new(usize::MAX),
-            digests: KeyedLimiter::new(usize::MAX),
+            paths: OneTaskPerKeyLimiter::new(usize::MAX),
+            digests: OneTaskPerKeyLimiter::new(usize::MAX),
         }
     }
 }
 
-impl BucketSyncQueue {
-    pub fn lock(&self) -> MutexGuard<'_, BucketSyncQueueState> {
+impl LocalBucketFileSyncQueue {
+    pub fn lock(&self) -> MutexGuard<'_, LocalBucketFileSyncState> {
         lock(&self.files)
     }
 
@@ -62,7 +62,7 @@ impl BucketSyncQueue {
     }
 }
 
-impl BucketSyncQueueState {
+impl LocalBucketFileSyncState {
     /// Queues each bucket file that was added, changed or removed in the replicated state since the
     /// last call.
     pub fn queue_changed_paths(&mut self, state: &State) {

@@ -12,7 +12,7 @@ use tiebeam_databases::agent_protocol::{
     ObservedPostgresInstance, PostgresInstanceRole, PostgresInstanceStatus,
 };
 use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tokio::sync::watch;
 
 /// A node answers the master's poll after this time, even if no status has changed.
@@ -36,7 +36,7 @@ pub struct NodeDatabaseStatuses {
 }
 
 #[derive(Default)]
-pub struct DatabaseStatusTable {
+pub struct LatestPostgresInstanceStatuses {
     local: Mutex<BTreeMap<String, (PostgresInstanceStatus, Instant)>>,
     local_version: watch::Sender<u64>,
     /// Each node's last response to the master's poll, with its arrival time. Until a node has
@@ -46,7 +46,7 @@ pub struct DatabaseStatusTable {
     pub unknown_directories: watch::Sender<Vec<std::path::PathBuf>>,
 }
 
-impl DatabaseStatusTable {
+impl LatestPostgresInstanceStatuses {
     fn lock_local_statuses(
         &self,
     ) -> MutexGuard<'_, BTreeMap<String, (PostgresInstanceStatus, Instant)>> {
@@ -147,13 +147,17 @@ impl Engine {
     }
 
     /// Combines a database with the statuses that this master has collected.
-    pub fn database_health(&self, state: &State, database: ResolvedDatabase) -> DatabaseHealth {
+    pub fn database_health(
+        &self,
+        state: &State,
+        database: ResolvedDatabase,
+    ) -> DatabaseWithInstanceStatuses {
         let observe =
             |node| (node, self.database_instance_status(state, &database.config.id, node));
         let instance_nodes = database.instance_nodes();
         let observed = database.agent_nodes().into_iter().map(observe);
         let (instances, spares) = observed.partition(|(node, _)| instance_nodes.contains(node));
-        DatabaseHealth { database, instances, spares }
+        DatabaseWithInstanceStatuses { database, instances, spares }
     }
 
     /// Whether this node's instance of a database takes writes, as far as this node can know.

@@ -5,6 +5,7 @@
 //! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
+pub mod background_task_errors;
 pub mod bucket_sync_queue;
 pub mod cluster_yaml_revision;
 pub mod config_read_permission;
@@ -16,15 +17,14 @@ pub mod history_scan;
 pub mod hourly_quota;
 pub mod inflight_locks;
 pub mod job_ownership;
+pub mod login_account_lookup;
 pub mod login_codes;
 pub mod login_validity;
 pub mod postgres_process;
 pub mod probe_process;
 pub mod propose_to_master;
 pub mod record_lookup;
-pub mod retry_errors;
 pub mod unrecorded_read_results;
-pub mod user_directory;
 pub mod waiting_call_limits;
 
 use crate::auth::Authenticator;
@@ -82,13 +82,13 @@ pub struct Engine {
     /// The device states from the last periodic probe. `None` unless this node is the master and
     /// `devices.probe_every_s` is set.
     pub device_states: arc_swap::ArcSwapOption<device_states::ProbedDeviceStates>,
-    pub database_statuses: database_statuses::DatabaseStatusTable,
+    pub database_statuses: database_statuses::LatestPostgresInstanceStatuses,
     /// This member's firmware images and bucket files.
     pub file_store: Arc<tiebeamd_store::file_store::FirmwareAndBucketFileStore>,
     /// The bucket files that this member still has to fetch, copy or remove.
-    pub pending_files: bucket_sync_queue::BucketSyncQueue,
+    pub pending_files: bucket_sync_queue::LocalBucketFileSyncQueue,
     /// The last errors of the background work that this master is retrying.
-    pub retry_errors: retry_errors::LastErrorByTask,
+    pub background_task_errors: background_task_errors::LastErrorByTask,
     /// One-time codes for console logins and downloads.
     pub codes: login_codes::OneTimeBrowserCodes,
     /// Events and logins that this node observed and that may not be replicated yet.

@@ -67,7 +67,8 @@ pub fn backup_store_with_keys(
     })
 }
 
-/// Serializes one volume request as the standard input of `tiebeamd postgres`. The buffer is
+/// Serializes one operation on a database's data volume, such as its creation or a backup, as the
+/// standard input of `tiebeamd postgres`. The buffer is
 /// zeroized on drop, because it may contain a password.
 pub fn encode_volume_request(
     settings: &DatabaseNodeSettings,

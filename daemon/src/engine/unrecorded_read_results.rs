@@ -19,20 +19,20 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The in-memory store for the results of unrecorded (volatile) read jobs.
 pub struct UnrecordedReadResultStore {
     node: u32,
-    inner: Mutex<UnrecordedReadResultQueues>,
+    inner: Mutex<VolatileReadJobResultQueues>,
 }
 
 #[derive(Default)]
-struct UnrecordedReadResultQueues {
+struct VolatileReadJobResultQueues {
     last: u64,
     /// Results of `job_start`, which their callers have not fetched yet.
-    undelivered: UnrecordedReadResultQueue,
+    undelivered: ReadOnlyJobResultCacheQueue,
     /// Results of `job_exec`, which their callers have already received.
-    delivered: UnrecordedReadResultQueue,
+    delivered: ReadOnlyJobResultCacheQueue,
 }
 
 #[derive(Default)]
-struct UnrecordedReadResultQueue {
+struct ReadOnlyJobResultCacheQueue {
     bytes: usize,
     results: VecDeque<UnrecordedReadResult>,
 }
@@ -53,14 +53,14 @@ impl UnrecordedReadResultStore {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
         UnrecordedReadResultStore {
             node,
-            inner: Mutex::new(UnrecordedReadResultQueues {
+            inner: Mutex::new(VolatileReadJobResultQueues {
                 last,
-                ..UnrecordedReadResultQueues::default()
+                ..VolatileReadJobResultQueues::default()
             }),
         }
     }
 
-    fn lock_results(&self) -> MutexGuard<'_, UnrecordedReadResultQueues> {
+    fn lock_results(&self) -> MutexGuard<'_, VolatileReadJobResultQueues> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -98,7 +98,7 @@ impl UnrecordedReadResultStore {
     }
 }
 
-impl UnrecordedReadResultQueue {
+impl ReadOnlyJobResultCacheQueue {
     fn push_and_evict(&mut self, entry: UnrecordedReadResult) {
         self.bytes += entry.json.len();
         self.results.push_back(entry);

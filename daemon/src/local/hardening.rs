@@ -25,7 +25,7 @@ use std::{
 const FORBIDDEN_MODE_BITS: u32 = 0o067;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProcessOrDataDirError {
+pub enum StartupHardeningError {
     /// The kernel refused to protect this process.
     #[error("cannot {operation} for this process")]
     Process {
@@ -82,13 +82,13 @@ pub enum ProcessOrDataDirError {
 
 /// Sets umask 077, disables core dumps and huge pages, and hides this process's memory and
 /// environment from other processes of the same user. Call this before creating any file.
-pub fn harden_process() -> Result<(), ProcessOrDataDirError> {
-    let failed = |operation| move |source| ProcessOrDataDirError::Process { operation, source };
+pub fn harden_process() -> Result<(), StartupHardeningError> {
+    let failed = |operation| move |source| StartupHardeningError::Process { operation, source };
     umask(Mode::from_bits_truncate(0o077));
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(failed("set the core limit"))?;
     // Transparent huge pages would inflate 20 MB of used memory to 70 MB resident.
     rustix::thread::disable_transparent_huge_pages(true).map_err(|error| {
-        ProcessOrDataDirError::Process {
+        StartupHardeningError::Process {
             operation: "turn huge pages off",
             source: nix::errno::Errno::from_raw(error.raw_os_error()),
         }
@@ -116,10 +116,10 @@ impl Drop for DataDirLock {
 ///
 /// The lock is close-on-exec, so the shim processes that supervise commands do not inherit it. A
 /// daemon can therefore restart while shims still wait for their commands.
-pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, ProcessOrDataDirError> {
+pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, StartupHardeningError> {
     check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
-    let failed = |source| ProcessOrDataDirError::Lock { path: path.clone(), source };
+    let failed = |source| StartupHardeningError::Lock { path: path.clone(), source };
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -132,7 +132,7 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, ProcessOrDataDirError
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let path = folder.to_path_buf();
-            return Err(ProcessOrDataDirError::InUse {
+            return Err(StartupHardeningError::InUse {
                 path,
                 holder: describe_lock_holder(&mut file),
             });
@@ -179,21 +179,21 @@ pub fn is_empty_dir(folder: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), ProcessOrDataDirError> {
+fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), StartupHardeningError> {
     let path = folder.to_path_buf();
     let found = match fs::metadata(folder) {
         Ok(found) => found,
-        Err(source) => return Err(ProcessOrDataDirError::Unreadable { path, source }),
+        Err(source) => return Err(StartupHardeningError::Unreadable { path, source }),
     };
     if !found.is_dir() {
-        return Err(ProcessOrDataDirError::NoFolder { path });
+        return Err(StartupHardeningError::NoFolder { path });
     }
     if found.uid() != own {
-        return Err(ProcessOrDataDirError::Owner { path, owner: found.uid(), own });
+        return Err(StartupHardeningError::Owner { path, owner: found.uid(), own });
     }
     let mode = found.mode() & 0o7777;
     if mode & FORBIDDEN_MODE_BITS != 0 {
-        return Err(ProcessOrDataDirError::OpenToOthers { path, mode });
+        return Err(StartupHardeningError::OpenToOthers { path, mode });
     }
     Ok(())
 }
@@ -231,7 +231,7 @@ mod tests {
         let path = folder("lock", 0o700);
         let lock = lock_data_dir(&path).unwrap();
         let second = lock_data_dir(&path).unwrap_err();
-        assert!(matches!(second, ProcessOrDataDirError::InUse { .. }), "{second}");
+        assert!(matches!(second, StartupHardeningError::InUse { .. }), "{second}");
         assert!(second.to_string().contains(&std::process::id().to_string()), "{second}");
         drop(lock);
         drop(lock_data_dir(&path).unwrap());
@@ -257,16 +257,16 @@ mod tests {
         let path = folder("owner", 0o700);
         assert!(matches!(
             check_owner_and_mode(&path, own + 1),
-            Err(ProcessOrDataDirError::Owner { .. })
+            Err(StartupHardeningError::Owner { .. })
         ));
         assert!(matches!(
             check_owner_and_mode(&path.join("no"), own),
-            Err(ProcessOrDataDirError::Unreadable { .. })
+            Err(StartupHardeningError::Unreadable { .. })
         ));
         fs::write(path.join("file"), "").unwrap();
         assert!(matches!(
             check_owner_and_mode(&path.join("file"), own),
-            Err(ProcessOrDataDirError::NoFolder { .. })
+            Err(StartupHardeningError::NoFolder { .. })
         ));
         fs::remove_dir_all(&path).unwrap();
     }

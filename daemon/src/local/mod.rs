@@ -9,7 +9,7 @@ pub mod keys;
 pub mod last_run;
 pub mod logging;
 pub mod machine_id;
-pub mod node_cert_checks;
+pub mod node_cert_handshake_checks;
 pub mod node_identity;
 pub mod observation_spool;
 pub mod plugin_archive;

@@ -46,7 +46,7 @@ struct ObservationSpoolHeader {
 /// The durable queue of events, logins and denied calls that this node observed and has yet to
 /// propose.
 pub struct ObservationSpool {
-    pending: Mutex<PendingObservations>,
+    pending: Mutex<UnreplicatedAuditObservations>,
     writer: mpsc::Sender<ObservationSpoolWrite>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ pub struct ObservationSpool {
 }
 
 #[derive(Default)]
-struct PendingObservations {
+struct UnreplicatedAuditObservations {
     file: String,
     next: u64,
     rows: VecDeque<SpooledAuditObservation>,
@@ -80,8 +80,8 @@ impl ObservationSpool {
     pub fn open(data: &Path) -> ObservationSpool {
         let path = data.join(NAME);
         let text = std::fs::read(&path).unwrap_or_default();
-        let mut pending =
-            PendingObservations::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        let mut pending = UnreplicatedAuditObservations::parse(&String::from_utf8_lossy(&text))
+            .unwrap_or_default();
         if pending.file.is_empty() {
             let name = random_bytes::<8>().unwrap_or_default();
             (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
@@ -110,7 +110,7 @@ impl ObservationSpool {
         observations
     }
 
-    fn lock_pending(&self) -> MutexGuard<'_, PendingObservations> {
+    fn lock_pending(&self) -> MutexGuard<'_, UnreplicatedAuditObservations> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -222,23 +222,28 @@ impl ObservationSpool {
         self.rewrite_file(&mut pending);
     }
 
-    fn rewrite_file(&self, pending: &mut PendingObservations) {
+    fn rewrite_file(&self, pending: &mut UnreplicatedAuditObservations) {
         let text = pending.serialize();
         pending.bytes = text.len();
         let _ = self.writer.send(ObservationSpoolWrite::Replace(text));
     }
 }
 
-impl PendingObservations {
+impl UnreplicatedAuditObservations {
     /// Parses the file. Returns `None` if it has no valid header.
-    fn parse(text: &str) -> Option<PendingObservations> {
+    fn parse(text: &str) -> Option<UnreplicatedAuditObservations> {
         let mut lines = text.lines();
         let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
         let rows =
             lines.filter_map(|line| serde_json::from_str::<SpooledAuditObservation>(line).ok());
         let rows: VecDeque<SpooledAuditObservation> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
-        Some(PendingObservations { file: head.file, next, rows, ..PendingObservations::default() })
+        Some(UnreplicatedAuditObservations {
+            file: head.file,
+            next,
+            rows,
+            ..UnreplicatedAuditObservations::default()
+        })
     }
 
     fn serialize(&self) -> String {

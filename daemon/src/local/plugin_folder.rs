@@ -22,7 +22,7 @@ static CHANGE_LOCK: Mutex<()> = Mutex::new(());
 /// The directory with the unpacked plug-ins and their jobs' working directories. Its methods do
 /// blocking I/O.
 #[derive(Clone, Debug)]
-pub struct PluginFolder {
+pub struct UnpackedPluginsDirectory {
     /// The canonical path of `files.folder`.
     files_folder: PathBuf,
 }
@@ -32,17 +32,17 @@ fn list_entry_names(folder: &Path) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-impl PluginFolder {
+impl UnpackedPluginsDirectory {
     /// Opens the plug-in directory below `files_folder`, and creates it if necessary.
-    pub fn open(files_folder: &Path) -> io::Result<PluginFolder> {
+    pub fn open(files_folder: &Path) -> io::Result<UnpackedPluginsDirectory> {
         create_readable_dirs(&files_folder.join(PLUGINS).join(RUNS))?;
-        Ok(PluginFolder { files_folder: files_folder.canonicalize()? })
+        Ok(UnpackedPluginsDirectory { files_folder: files_folder.canonicalize()? })
     }
 
     /// Opens the plug-in directory without creating it. Returns `None` if no plug-in has run on
     /// this node.
-    pub fn open_existing(files_folder: &Path) -> Option<PluginFolder> {
-        let folder = PluginFolder { files_folder: files_folder.canonicalize().ok()? };
+    pub fn open_existing(files_folder: &Path) -> Option<UnpackedPluginsDirectory> {
+        let folder = UnpackedPluginsDirectory { files_folder: files_folder.canonicalize().ok()? };
         folder.job_dirs_root().is_dir().then_some(folder)
     }
 

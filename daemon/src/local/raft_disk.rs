@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
+use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
 use tiebeamd_store::durable_file;
 
 /// A write to a full disk is retried for this long. That gives the disk monitor, which runs every
@@ -79,15 +79,15 @@ impl Disk for FilesystemRaftDisk {
         durable_file::sync_folder_io(parent).map_err(|error| disk_error("sync", folder, error))
     }
 
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError> {
+    fn open(&mut self, path: &str, mode: RaftFileOpenMode) -> Result<OpenFileHandle, DiskError> {
         let mut options = OpenOptions::new();
         options.read(true).mode(0o600);
         match mode {
-            OpenMode::Read => {}
-            OpenMode::Write => {
+            RaftFileOpenMode::Read => {}
+            RaftFileOpenMode::Write => {
                 options.write(true);
             }
-            OpenMode::Create => {
+            RaftFileOpenMode::Create => {
                 options.write(true).create(true).truncate(true);
             }
         }

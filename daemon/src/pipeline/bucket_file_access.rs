@@ -13,7 +13,7 @@ use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::BucketFileAccess;
+use tiebeam_jobs::environment_traits::ReplicatedFileAccessForJobs;
 use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
 
 const ASK_WAIT: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ async fn get_json_from_node<T: DeserializeOwned>(
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
-impl BucketFileAccess for DaemonJobEnvironment {
+impl ReplicatedFileAccessForJobs for DaemonJobEnvironment {
     fn store_on_majority(
         &self,
         bytes: Vec<u8>,

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
-use tiebeam_executor::node_command_steps;
+use tiebeam_executor::node_command_next_step;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::ChildJobRequest;
 use tiebeam_proto::record::JobRecord;
@@ -68,8 +68,10 @@ pub(super) async fn cancel_job(engine: &Engine, job: u64, user: String) {
     loop {
         let answer = engine.proposer.propose(Body::Cancel(cancel.clone())).await;
         let leadership = engine.role.borrow().leadership();
-        match node_command_steps::child_cancel_retry_delay(to_proposal_outcome(&answer), leadership)
-        {
+        match node_command_next_step::child_cancel_retry_delay(
+            to_proposal_outcome(&answer),
+            leadership,
+        ) {
             Some(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             None => return,
         }
@@ -89,7 +91,7 @@ async fn find_or_start_child(
     child_job: ChildJobRequest,
 ) -> Result<String, JobError> {
     let key = format!("part {}", child_job.key);
-    let id = match node_command_steps::recorded_value(&engine.applied.state(), sequence, &key) {
+    let id = match node_command_next_step::recorded_value(&engine.applied.state(), sequence, &key) {
         Some(known) => known,
         None => {
             let id = submit_child_job(engine, sequence, child_job).await?;

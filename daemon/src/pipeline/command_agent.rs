@@ -25,7 +25,7 @@ use tiebeam_executor::job_function_driver;
 use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{
     CommandFenceResult, CommandProgramOrigin, CommandResultAndOutput, CommandRunnerError,
-    CommandSpec, CommandStartRequest,
+    CommandStartRequest, ProcessSpawnSpec,
 };
 
 /// The interval for polling whether this node has caught up.
@@ -258,7 +258,7 @@ async fn build_command_start(
     command: &JobNodeCommand,
     request: CommandRequest,
 ) -> CommandStartRequest {
-    let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
+    let mut spec = ProcessSpawnSpec::new(request.argv.iter().map(String::as_str));
     spec.env = request.env.clone();
     spec.cwd = request.cwd.as_ref().map(PathBuf::from);
     spec.user = request.user.clone();

@@ -7,17 +7,17 @@ use crate::engine::{Engine, postgres_process};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use tiebeam_core::database_failover::DatabaseStepProposal;
+use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_databases::backup_requests::{
-    BackupRepositoryConnection, BackupStoreOperation, RestoreOptions,
+    BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
 };
 use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::volume_node_requests::{VolumeNodeRequest, VolumeOperation};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::DatabaseAccess;
-use tiebeamd_host::CommandSpec;
+use tiebeamd_host::ProcessSpawnSpec;
 use zeroize::Zeroizing;
 
 /// The time for which a job waits until every database instance has reported its status. A newly
@@ -26,7 +26,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl DatabaseAccess for DaemonJobEnvironment {
-    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>> {
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseWithInstanceStatuses>> {
         let engine = self.engine.clone();
         Box::pin(async move { database_health(&engine, &name).await })
     }
@@ -42,7 +42,7 @@ impl DatabaseAccess for DaemonJobEnvironment {
 
     fn propose_failover_step(
         &self,
-        step: DatabaseStepProposal,
+        step: DatabaseFailoverStepProposal,
     ) -> BoxFuture<'static, Result<(), JobError>> {
         let engine = self.engine.clone();
         let live = self.require_side_effects_allowed();
@@ -63,7 +63,7 @@ impl DatabaseAccess for DaemonJobEnvironment {
     }
 }
 
-async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> {
+async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseWithInstanceStatuses> {
     let deadline = Instant::now() + STATUS_WAIT;
     loop {
         let state = engine.applied.state();
@@ -81,7 +81,10 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> 
 /// Proposes a database job's state change, and retries until the change is in the raft log. A retry
 /// may log the change twice, which is harmless: the change is valid only for the database's current
 /// epoch or restart number, and applying the first entry changes that number.
-async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result<(), JobError> {
+async fn propose_step(
+    engine: &Engine,
+    proposal: DatabaseFailoverStepProposal,
+) -> Result<(), JobError> {
     while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
         if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {
             return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
@@ -162,12 +165,13 @@ fn encode_volume_request_stdin(
 pub fn prepare_volume_command(
     engine: &Engine,
     mut request: VolumeNodeRequest,
-    spec: &mut CommandSpec,
+    spec: &mut ProcessSpawnSpec,
 ) {
     let password = match &mut request.operation {
         VolumeOperation::CreateInstance(options)
         | VolumeOperation::Store {
-            operation: BackupStoreOperation::Restore(RestoreOptions { seed: options, .. }),
+            operation:
+                DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions { seed: options, .. }),
             ..
         } => {
             let state = engine.applied.state();

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
-    ImageDownloadCompleteness, ImageTransferId, LOAD_S,
+    FirmwareTransferAttemptId, ImageDownloadCompleteness, LOAD_S,
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
@@ -85,14 +85,14 @@ pub async fn handle_image_request(
 /// incarnation number, which rises with each restore.
 pub fn transfer_marker_file_name(
     engine: &Engine,
-    ImageTransferId { job, nth }: ImageTransferId,
+    FirmwareTransferAttemptId { job, nth }: FirmwareTransferAttemptId,
 ) -> String {
     format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
 }
 
 async fn query_or_close_image_transfer(
     engine: &Engine,
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
     closes: bool,
 ) -> io::Result<ImageDownloadCompleteness> {
     let name = transfer_marker_file_name(engine, attempt);

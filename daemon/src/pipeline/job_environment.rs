@@ -26,15 +26,15 @@ use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
-use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
+use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{
-    BucketFileAccess, ClusterAccess, DatabaseAccess, HistoryAccess, JobClock,
-    ProbeAndImageStoreAccess, SecretsAccess,
-};
 use tiebeam_jobs::environment_traits::{
     ChildJobRequest, CommandRequest, DaemonProcessInfo, JobEnvironment, SupportArchiveRequest,
     WrittenSupportArchive,
+};
+use tiebeam_jobs::environment_traits::{
+    ClusterAccess, CryptoOperationsForJobs, DatabaseAccess, HistoryAccess, JobClock,
+    ProbeAndImageStoreAccess, ReplicatedFileAccessForJobs,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
@@ -44,7 +44,7 @@ use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinError;
+use tokio::task::ClusterJoinError;
 
 /// The maximum number of config changes that are undone to rebuild an old revision. The history
 /// stores a full copy of the configuration every `TREE_EVERY` revisions. The limit is twice that
@@ -139,7 +139,7 @@ impl JobEnvironment for DaemonJobEnvironment {
         self
     }
 
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 
@@ -155,7 +155,7 @@ impl JobEnvironment for DaemonJobEnvironment {
         self
     }
 
-    fn files(&self) -> &dyn BucketFileAccess {
+    fn files(&self) -> &dyn ReplicatedFileAccessForJobs {
         self
     }
 
@@ -452,7 +452,7 @@ impl ClusterAccess for DaemonJobEnvironment {
     }
 
     fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> {
-        self.engine.retry_errors.errors_of_kind(kind).remove(subject)
+        self.engine.background_task_errors.errors_of_kind(kind).remove(subject)
     }
 
     fn is_caught_up(&self, node: u32) -> bool {
@@ -550,7 +550,7 @@ impl DaemonJobEnvironment {
 async fn run_blocking_with_permit<T: Send + 'static>(
     permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
+) -> Result<T, ClusterJoinError> {
     let permit = permits.acquire().await;
     let work = move || {
         let done = work();

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, CommandRunIntent, ExpireDeviceRequestProposal};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::should_stop_commands;
-use tiebeam_executor::node_command_steps::{self, CommandNodeLiveness, NextCommandStep};
+use tiebeam_executor::node_command_next_step::{self, CommandNodeLiveness, NextJobNodeCommandStep};
 use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
 use tiebeam_proto::plugin::PluginResultFile;
@@ -50,21 +50,27 @@ pub async fn run_node_command(
             expire_device_request_if_due(engine, command, due_us).await?;
             continue;
         }
-        match node_command_steps::next_command_action(&state, command, &digest, is_given_up, node) {
-            NextCommandStep::Ended(record) => return Ok(*record),
-            NextCommandStep::Refused(refusal) => return Err(refusal.into()),
+        match node_command_next_step::next_command_action(
+            &state,
+            command,
+            &digest,
+            is_given_up,
+            node,
+        ) {
+            NextJobNodeCommandStep::Ended(record) => return Ok(*record),
+            NextJobNodeCommandStep::Refused(refusal) => return Err(refusal.into()),
             // Wait until the command ends, the scheduler gives up on it, or its node times out. The
             // loop then reads the newest replicated state and decides again.
-            NextCommandStep::Await => tokio::select! {
+            NextJobNodeCommandStep::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
                 () = wait_for_offline_node_timeout(engine, sequence, &request, begun) => {}
             },
-            NextCommandStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
-            NextCommandStep::GiveUpNode(key) => {
+            NextJobNodeCommandStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
+            NextJobNodeCommandStep::GiveUpNode(key) => {
                 memoize_job_value(engine, sequence, key, Value::Null).await?;
             }
-            NextCommandStep::ProposeIntent
+            NextJobNodeCommandStep::ProposeIntent
                 if request.act.is_some()
                     && !device_request_expiry::has_free_device_request_slot(
                         &state,
@@ -73,7 +79,7 @@ pub async fn run_node_command(
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            NextCommandStep::ProposeIntent => {
+            NextJobNodeCommandStep::ProposeIntent => {
                 let sealed = engine.keys.cluster.seal(&plain);
                 let intent = CommandRunIntent {
                     job: sequence,

@@ -4,13 +4,13 @@ use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
 use crate::engine::config_secrets::{collect_strings_to_redact, decrypt_secrets_in_place};
-use crate::local::plugin_folder::PluginFolder;
+use crate::local::plugin_folder::UnpackedPluginsDirectory;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_jobs::environment_traits::PluginCommand;
-use tiebeamd_host::sandbox::{PluginSandboxSpec, is_landlock_available};
-use tiebeamd_host::{CommandProgramOrigin, CommandSpec, CommandStartRequest};
+use tiebeam_jobs::environment_traits::PluginRunRequest;
+use tiebeamd_host::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
+use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest, ProcessSpawnSpec};
 use zeroize::Zeroizing;
 
 const DEFAULT_USER: &str = "nobody";
@@ -79,8 +79,8 @@ fn resolve_writable_folders(
 fn build_plugin_stdin(
     engine: &Engine,
     job: &str,
-    command: &PluginCommand,
-    spec: &mut CommandSpec,
+    command: &PluginRunRequest,
+    spec: &mut ProcessSpawnSpec,
 ) -> Option<()> {
     let state = engine.applied.state();
     let own = state.base_config_of(state.live_job(job)?).get_by_segments(&["app", &command.plugin]);
@@ -100,7 +100,7 @@ fn build_plugin_stdin(
 
 pub(super) async fn prepare(
     engine: &Engine,
-    command: PluginCommand,
+    command: PluginRunRequest,
     start: &mut CommandStartRequest,
 ) -> Result<(), CommandPrepareError> {
     let failed = |what: &str, why: &dyn std::fmt::Display| {
@@ -110,7 +110,8 @@ pub(super) async fn prepare(
     spec.user =
         Some(plugin_system_user(engine, &command.plugin).map_err(CommandPrepareError::Refused)?);
     let files_folder = engine.settings.load().files.folder.clone().unwrap_or_default();
-    let folder = PluginFolder::open(&files_folder).map_err(|why| failed("files.folder", &why))?;
+    let folder = UnpackedPluginsDirectory::open(&files_folder)
+        .map_err(|why| failed("files.folder", &why))?;
     let data = engine.data.canonicalize().map_err(|why| failed("the data directory", &why))?;
     let writes = resolve_writable_folders(&command.writes, [&data, folder.path()]);
     let writes = writes.map_err(CommandPrepareError::Refused)?;

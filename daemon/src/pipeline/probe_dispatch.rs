@@ -6,16 +6,16 @@ use crate::cluster::peer_rpc;
 use crate::engine::{Engine, probe_process};
 use std::time::Duration;
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, DeviceActionRequest, PreparedDeviceRequest,
+    BmcFirmwareUpdateOperation, DeviceActionRequest, PreparedDeviceRequest,
 };
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, DevicePollProbeMessage, DevicePollRequest, DevicePollResult,
+    DeviceCredentials, DevicePollRequest, DevicePollResult, ProbeProcessPollRequest,
     SiteProgramExecPermission,
 };
-use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
+use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunsOn};
 use tiebeam_proto::report;
-use tiebeamd_host::CommandSpec;
+use tiebeamd_host::ProcessSpawnSpec;
 use zeroize::Zeroizing;
 
 /// Runs a read-only probe request on the given node, either locally or through a peer request.
@@ -60,7 +60,7 @@ pub async fn probe_from_local_node(
         .iter()
         .map(|(name, one)| (name.clone(), authorize_site_program(engine, one)));
     let grants = grants.collect();
-    engine.probe.request(DevicePollProbeMessage { number: 0, survey, grants }).await
+    engine.probe.request(ProbeProcessPollRequest { number: 0, survey, grants }).await
 }
 
 /// Decrypts device credentials in place. A secret that cannot be decrypted becomes empty, so only
@@ -76,7 +76,7 @@ pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCred
 
 fn authorize_site_program(
     engine: &Engine,
-    program: &SiteProgram,
+    program: &SiteDefinedDeviceProgram,
 ) -> Result<SiteProgramExecPermission, String> {
     let granted = match program.on {
         SiteProgramRunsOn::Member => {
@@ -97,13 +97,13 @@ fn authorize_site_program(
 pub async fn prepare_device_action_command(
     engine: &Engine,
     mut act: PreparedDeviceRequest,
-    spec: &mut CommandSpec,
+    spec: &mut ProcessSpawnSpec,
 ) {
     decrypt_credentials(engine, &mut act.logins).await;
     if let DeviceActionRequest::Program { program, .. } = &act.to {
         act.grant = Some(authorize_site_program(engine, program));
     }
-    if let DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Upload(upload)) = &mut act.to {
+    if let DeviceActionRequest::Update(BmcFirmwareUpdateOperation::Upload(upload)) = &mut act.to {
         let file_store = engine.file_store.clone();
         let digest = upload.file.sha256.clone();
         let checked = tokio::task::spawn_blocking(move || file_store.verified_path(&digest)).await;

@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, MemoizedJobValueProposal};
-use tiebeam_executor::node_command_steps::{self, CommandProposalRetryDecision};
+use tiebeam_executor::node_command_next_step::{self, CommandProposalRetryDecision};
 use tiebeam_jobs::JobError;
 
 /// Memoizes a value in the log, so that every later run of the live job's function sees the same
@@ -21,7 +21,8 @@ pub async fn memoize_job_value(
     value: Value,
 ) -> Result<Value, JobError> {
     loop {
-        if let Some(known) = node_command_steps::recorded_value(&engine.applied.state(), job, &key)
+        if let Some(known) =
+            node_command_next_step::recorded_value(&engine.applied.state(), job, &key)
         {
             return Ok(known);
         }
@@ -38,7 +39,7 @@ pub async fn memoize_job_value(
 pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
     let answer = engine.proposer.propose(body).await;
     let leadership = engine.role.borrow().leadership();
-    match node_command_steps::decide_after_intent_proposal(
+    match node_command_next_step::decide_after_intent_proposal(
         &engine.applied.state(),
         job,
         to_proposal_outcome(&answer),

@@ -3,7 +3,7 @@
 use super::child_job::is_transient_error;
 use super::submit;
 use crate::engine::Engine;
-use crate::local::keys::NodeKeyError;
+use crate::local::keys::NodeKeyFilesError;
 use std::sync::Arc;
 use tiebeam_core::Body;
 use tiebeam_core::job_declaration::JobDeclaration;
@@ -19,7 +19,7 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
     // A new master may not have the cluster key for the schedule's secrets yet. In that case, leave
     // the run for a later poll while the run is still within its start window.
     let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
-    if matches!(opened, Some(Err(NodeKeyError::UnknownKey(_))))
+    if matches!(opened, Some(Err(NodeKeyFilesError::UnknownKey(_))))
         && late_s < run.schedule.start_within_s
     {
         return;

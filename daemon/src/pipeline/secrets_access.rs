@@ -11,12 +11,12 @@ use std::sync::Arc;
 use tiebeam_core::ConfigPath;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::{
-    CertificateCheckRequest, CheckedCertificate, DerivedSecretHashAndNonce, SealedSecret,
-    SecretsAccess,
+    CertificateCheckRequest, CryptoOperationsForJobs, DerivedSecretHashAndNonce, SealedSecret,
+    ValidatedTlsCertificateChain,
 };
 use tiebeam_proto::canonical;
 
-impl SecretsAccess for DaemonJobEnvironment {
+impl CryptoOperationsForJobs for DaemonJobEnvironment {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -67,7 +67,7 @@ impl SecretsAccess for DaemonJobEnvironment {
     fn check_certificate(
         &self,
         offer: &CertificateCheckRequest,
-    ) -> Result<CheckedCertificate, JobError> {
+    ) -> Result<ValidatedTlsCertificateChain, JobError> {
         served_certificate::validate_certificate(&self.engine, offer)
     }
 

@@ -24,7 +24,7 @@ use tiebeam_executor::call_admission::{
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_jobs::environment_traits::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
-use tiebeam_jobs::{Job, reserved_names};
+use tiebeam_jobs::{Job, future_job_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
@@ -43,8 +43,8 @@ struct AdmittedCallWithJobDefinition {
 pub fn find_job_definition(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
     let state = engine.applied.state();
     tiebeam_jobs::find_available_job(&state, name).ok_or_else(|| {
-        if reserved_names::is_reserved_job_name(name) {
-            return reserved_names::reserved_name_error(name);
+        if future_job_names::is_reserved_job_name(name) {
+            return future_job_names::reserved_name_error(name);
         }
         let sanitized: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let names =

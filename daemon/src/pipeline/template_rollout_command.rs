@@ -8,11 +8,11 @@ use crate::engine::config_secrets::decrypt_secrets_in_place;
 use nix::unistd::{Gid, Group, Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_core::templates::{Template, TemplateFile, find_template};
+use tiebeam_core::templates::{NodeConfigFileTemplate, Template, find_template};
 use tiebeam_core::{ConfigTree, State};
 use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
 use tiebeamd_host::managed_files::{
-    self, ManagedFileSpec, PeerReachabilityRequirement, TemplateHookCommand,
+    self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
     TemplateRenderHelperInput, install_record,
 };
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
@@ -43,7 +43,7 @@ fn check_target_file_allowed(engine: &Engine, path: &Path) -> Result<(), String>
 fn build_managed_file_spec(
     engine: &Engine,
     path: PathBuf,
-    file: &TemplateFile,
+    file: &NodeConfigFileTemplate,
 ) -> Result<ManagedFileSpec, String> {
     check_target_file_allowed(engine, &path)?;
     let find_user = |name: &str| {
@@ -107,7 +107,10 @@ fn collect_template_values(
     values
 }
 
-fn build_quorum_reachability_check(engine: &Engine, state: &State) -> PeerReachabilityRequirement {
+fn build_quorum_reachability_check(
+    engine: &Engine,
+    state: &State,
+) -> PostInstallVoterReachabilityCheck {
     let own = engine.identity.node_id;
     let others = Vec::from_iter(state.voters().map(|(node, _)| node).filter(|node| *node != own));
     let address = |node: &u32| {
@@ -115,7 +118,10 @@ fn build_quorum_reachability_check(engine: &Engine, state: &State) -> PeerReacha
     };
     let is_voter = others.len() < state.voters().count();
     let needed = if is_voter { state.voters().count() / 2 } else { 1 };
-    PeerReachabilityRequirement { addresses: others.iter().filter_map(address).collect(), needed }
+    PostInstallVoterReachabilityCheck {
+        addresses: others.iter().filter_map(address).collect(),
+        needed,
+    }
 }
 
 pub(super) fn prepare(

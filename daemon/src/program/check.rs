@@ -3,7 +3,7 @@
 
 use crate::background::health::expected_digest_chain_bounds;
 use crate::local::ca;
-use crate::local::hardening::{self, ProcessOrDataDirError};
+use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::raft_disk::FilesystemRaftDisk;
@@ -25,7 +25,7 @@ use tiebeamd_store::history::{
 pub enum DataDirCheckError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be checked now")]
-    Folder(#[source] ProcessOrDataDirError),
+    Folder(#[source] StartupHardeningError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] NodeIdentityFileError),
@@ -376,11 +376,11 @@ mod tests {
     #[test]
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
         use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+        use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
         let folder = ScratchFolder::new();
         let mut maker = RecordGenerator::new();
         let records = maker.next_jobs(30);
-        let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
+        let write = |start: &HistoryStoreOpenOptions, of: std::ops::Range<usize>| {
             let thread = RunningHistoryStore::spawn(start).unwrap();
             of.clone().for_each(|at| thread.handle.archive(records[at].clone()).unwrap());
             thread.handle.wait_until_durable(of.end as u64).unwrap();
@@ -390,8 +390,8 @@ mod tests {
             index: index as u64,
             hash: chain::from_text(&records[index - 1].link.this).unwrap(),
         };
-        write(&HistoryOptions::in_data_dir(folder.path(), None), 0..10);
-        write(&HistoryOptions::for_recovery(folder.path(), head(20)), 20..30);
+        write(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None), 0..10);
+        write(&HistoryStoreOpenOptions::for_recovery(folder.path(), head(20)), 20..30);
         let chain =
             HistoryChainEnds { index: 30, head: head(30).hash, ..HistoryChainEnds::default() };
         let run_check = |alone: bool| check_history(folder.path(), Some(chain), alone).unwrap();

@@ -1,8 +1,8 @@
 //! The errors that keep a node from running.
 
 use crate::background::certificates::served_certificate::ClientListenerTlsLoadError;
-use crate::local::hardening::{self, ProcessOrDataDirError};
-use crate::local::keys::NodeKeyError;
+use crate::local::hardening::{self, StartupHardeningError};
+use crate::local::keys::NodeKeyFilesError;
 use crate::local::node_identity::NodeIdentityFileError;
 use crate::local::settings::SettingsError;
 use crate::state::replica_threads::RaftReplicaError;
@@ -19,7 +19,7 @@ use tiebeamd_store::history::HistoryError;
 pub enum DaemonRunError {
     /// Hardening the process or checking the data directory failed.
     #[error("this node cannot start")]
-    Hygiene(#[source] ProcessOrDataDirError),
+    Hygiene(#[source] StartupHardeningError),
     /// The data directory has no readable node identity.
     #[error(
         "{} is no node's data folder. Is its disk mounted? A member that lost its data: \
@@ -51,7 +51,7 @@ pub enum DaemonRunError {
         "the keys cannot be used. Put keys/ back from a copy, or remove this node on another one \
             and join again"
     )]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// The certificates cannot be used.
     #[error("the certificates cannot be used")]
     Certificates(#[source] ClientListenerTlsLoadError),

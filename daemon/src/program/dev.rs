@@ -74,7 +74,7 @@ pub enum DevClusterError {
     Write(#[source] tiebeamd_store::durable_file::DurableFileWriteError),
     /// A password cannot be made.
     #[error("a password cannot be made")]
-    Password(#[source] keys::NodeKeyError),
+    Password(#[source] keys::NodeKeyFilesError),
     /// A node's folder has no identity that can be read.
     #[error("a node's directory cannot be used")]
     Identity(#[source] node_identity::NodeIdentityFileError),

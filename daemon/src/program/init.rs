@@ -5,7 +5,7 @@ use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{NodeKeyError, NodeKeys};
+use crate::local::keys::{NodeKeyFilesError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -38,7 +38,7 @@ pub struct ClusterInitOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum InitError {
+pub enum ClusterInitError {
     /// The data directory is not empty.
     #[error("{} is not empty: init makes a new cluster and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
@@ -56,7 +56,7 @@ pub enum InitError {
     Password(#[source] PasswordError),
     /// Keys cannot be made.
     #[error("the keys cannot be made")]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
@@ -87,22 +87,24 @@ const SOCKET_BYTES_MAX: usize = 107;
 /// Creates a one-node cluster in the data directory.
 ///
 /// # Errors
-/// See [`InitError`]. Files that were already written stay in the directory, so a second `init`
-/// refuses it.
-pub async fn init_cluster(options: &ClusterInitOptions) -> Result<ClusterInitResult, InitError> {
+/// See [`ClusterInitError`]. Files that were already written stay in the directory, so a second
+/// `init` refuses it.
+pub async fn init_cluster(
+    options: &ClusterInitOptions,
+) -> Result<ClusterInitResult, ClusterInitError> {
     validate_options(options)?;
     let (password, generated) = read_or_generate_password(options)?;
-    let passwords = PasswordService::new().map_err(InitError::Password)?;
-    let hash = passwords.hash(Arc::new(password)).await.map_err(InitError::Password)?;
+    let passwords = PasswordService::new().map_err(ClusterInitError::Password)?;
+    let hash = passwords.hash(Arc::new(password)).await.map_err(ClusterInitError::Password)?;
     require_empty_dir(&options.data)?;
-    durable_file::ensure_dir(&options.data, 0o700).map_err(InitError::Write)?;
+    durable_file::ensure_dir(&options.data, 0o700).map_err(ClusterInitError::Write)?;
     let settings = Settings {
         listen: options.listen,
         advertise: options.advertise.clone(),
         ..Settings::default()
     };
-    let keys = NodeKeys::create(&options.data).map_err(InitError::Keys)?;
-    let cluster_id = hex(&random_bytes::<8>().map_err(InitError::Keys)?);
+    let keys = NodeKeys::create(&options.data).map_err(ClusterInitError::Keys)?;
+    let cluster_id = hex(&random_bytes::<8>().map_err(ClusterInitError::Keys)?);
     let identity = Identity {
         format: node_identity::FORMAT,
         cluster_id: cluster_id.clone(),
@@ -116,27 +118,27 @@ pub async fn init_cluster(options: &ClusterInitOptions) -> Result<ClusterInitRes
         cluster_name: options.cluster.clone(),
         node: (options.node_id, options.name.clone(), settings.advertised_address()),
         raft_id: identity.raft_id(),
-        key_hash: ca::public_key_hash(&keys.node_key).map_err(InitError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key).map_err(ClusterInitError::Certificates)?,
         admin_hash: hash,
         wall: wall_now(),
     })
-    .map_err(InitError::Genesis)?;
+    .map_err(ClusterInitError::Genesis)?;
     write_initial_snapshot(&options.data, &identity, &state)?;
     let text = settings::template::render_settings_file(&settings);
     durable_file::create_new_file(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
-        .map_err(InitError::Write)?;
+        .map_err(ClusterInitError::Write)?;
     // Low disk space is not an error here. The node reports it when it runs.
     DiskSpaceMonitor::new(&options.data).measure_and_adjust_reserve(&settings.disk);
     // Write the node's identity file last, because its presence marks the data directory as fully
     // initialized.
-    identity.write_once(&options.data).map_err(InitError::Identity)?;
+    identity.write_once(&options.data).map_err(ClusterInitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     Ok(ClusterInitResult { password: generated, ca_file })
 }
 
 /// Validates the id, names, addresses and data path of a new node.
-pub(crate) fn validate_options(options: &ClusterInitOptions) -> Result<(), InitError> {
-    let name = |text: &str| Err(InitError::Argument(text.to_owned()));
+pub(crate) fn validate_options(options: &ClusterInitOptions) -> Result<(), ClusterInitError> {
+    let name = |text: &str| Err(ClusterInitError::Argument(text.to_owned()));
     if options.node_id == 0 || options.node_id > 0xffff {
         return name("--node-id must be from 1 to 65535");
     }
@@ -172,11 +174,11 @@ pub(super) fn check_socket_path(data: &Path) -> Result<(), &'static str> {
 }
 
 /// Checks that a directory is empty or missing.
-pub(crate) fn require_empty_dir(data: &Path) -> Result<(), InitError> {
+pub(crate) fn require_empty_dir(data: &Path) -> Result<(), ClusterInitError> {
     match hardening::is_empty_dir(data) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(InitError::NotEmpty(data.to_owned())),
-        Err(error) => Err(InitError::Folder(data.to_owned(), error)),
+        Ok(false) => Err(ClusterInitError::NotEmpty(data.to_owned())),
+        Err(error) => Err(ClusterInitError::Folder(data.to_owned(), error)),
     }
 }
 
@@ -184,14 +186,14 @@ pub(crate) fn require_empty_dir(data: &Path) -> Result<(), InitError> {
 /// returned as the second value, so that it can be shown to the operator.
 fn read_or_generate_password(
     options: &ClusterInitOptions,
-) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {
+) -> Result<(Secret<String>, Option<Secret<String>>), ClusterInitError> {
     if let Some(file) = &options.admin_password_file {
         let text = std::fs::read_to_string(file)
-            .map_err(|error| InitError::PasswordFile(file.clone(), error))?;
+            .map_err(|error| ClusterInitError::PasswordFile(file.clone(), error))?;
         let line = text.lines().next().unwrap_or_default().to_owned();
         return Ok((Secret::new(line), None));
     }
-    let made = hex(&random_bytes::<12>().map_err(InitError::Keys)?);
+    let made = hex(&random_bytes::<12>().map_err(ClusterInitError::Keys)?);
     Ok((Secret::new(made.clone()), Some(Secret::new(made))))
 }
 
@@ -200,9 +202,9 @@ fn create_certificates(
     keys: &NodeKeys,
     identity: &Identity,
     settings: &Settings,
-) -> Result<(), InitError> {
+) -> Result<(), ClusterInitError> {
     let now = wall_now();
-    let failed = InitError::Certificates;
+    let failed = ClusterInitError::Certificates;
     let ca_key = keys.ca_key.as_ref().expect("a new cluster's keys have the authority's");
     let ca = ca::create_ca_certificate(&identity.cluster_id, ca_key, now).map_err(failed)?;
     let authority = CertificateAuthority::new(&ca, ca_key).map_err(failed)?;
@@ -218,7 +220,7 @@ fn write_initial_snapshot(
     data: &Path,
     identity: &Identity,
     state: &State,
-) -> Result<(), InitError> {
+) -> Result<(), ClusterInitError> {
     let meta = recovery::initial_snapshot_meta(identity.raft_id());
     assert_eq!(
         (meta.position.index, meta.position.term),
@@ -229,7 +231,7 @@ fn write_initial_snapshot(
     let disk = FilesystemRaftDisk::new(data);
     let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
-        .map_err(InitError::Replica)
+        .map_err(ClusterInitError::Replica)
 }
 
 #[cfg(test)]

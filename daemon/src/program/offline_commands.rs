@@ -3,12 +3,12 @@
 //! This module defines only their arguments and output. `main` calls it.
 
 use crate::local::hardening;
-use crate::program::backup::{self, BackupOptions};
+use crate::program::backup::{self, ClusterBackupOptions};
 use crate::program::check;
 use crate::program::new_node_args::NewNodeArgs;
-use crate::program::recover::skip_entry::{self, SkipEntryOptions, SkipEntryOutcome};
+use crate::program::recover::skip_entry::{self, SkipRaftEntryOptions, SkipRaftEntryOutcome};
 use crate::program::recover::{self, RecoverOnlyVoterOptions};
-use crate::program::restore::{self, RestoreOptions};
+use crate::program::restore::{self, ClusterRestoreOptions};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_proto::report;
@@ -50,7 +50,7 @@ pub struct RecoverArguments {
 
 /// Back up the state and history of a running or stopped node to one file
 #[derive(clap::Args)]
-pub struct BackupArguments {
+pub struct NodeBackupArgs {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -67,7 +67,7 @@ pub struct BackupArguments {
 
 /// Create a new one-node cluster from a backup; other nodes join it afterwards
 #[derive(clap::Args)]
-pub struct RestoreArguments {
+pub struct ClusterRestoreArgs {
     /// The backup
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
@@ -144,14 +144,14 @@ fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
 fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
     hardening::harden_process()?;
     let data = absolute_path(&args.data)?;
-    let options = SkipEntryOptions { data, index, cluster: args.cluster.clone() };
+    let options = SkipRaftEntryOptions { data, index, cluster: args.cluster.clone() };
     match skip_entry::skip_entry(&options)? {
-        SkipEntryOutcome::Replaced { digest, old_log: kept } => {
+        SkipRaftEntryOutcome::Replaced { digest, old_log: kept } => {
             println!("entry {index} is passed over; it was sha256:{digest}");
             println!("the log as it was: {}", options.data.join(kept).display());
             println!("do the same on every other node, with the same digest, then start them");
         }
-        SkipEntryOutcome::AlreadyReplaced { digest } => {
+        SkipRaftEntryOutcome::AlreadyReplaced { digest } => {
             println!("entry {index} was passed over before; it was sha256:{digest}");
         }
     }
@@ -159,15 +159,19 @@ fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), 
 }
 
 /// Runs `tiebeamd backup` and returns its exit status.
-pub fn backup_main(args: BackupArguments) -> ExitCode {
+pub fn backup_main(args: NodeBackupArgs) -> ExitCode {
     report_error_as_exit_code(run_backup(args))
 }
 
-fn run_backup(args: BackupArguments) -> Result<(), Error> {
+fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
     hardening::harden_process()?;
-    let BackupArguments { data, to, passphrase_file, files } = args;
-    let options =
-        BackupOptions { data: absolute_path(&data)?, to, passphrase_file, with_files: files };
+    let NodeBackupArgs { data, to, passphrase_file, files } = args;
+    let options = ClusterBackupOptions {
+        data: absolute_path(&data)?,
+        to,
+        passphrase_file,
+        with_files: files,
+    };
     let created = backup::create_backup(&options)?;
     let manifest = &created.manifest;
     println!("cluster {} as of index {}, {}", manifest.cluster, manifest.index, manifest.made);
@@ -197,14 +201,14 @@ fn run_backup(args: BackupArguments) -> Result<(), Error> {
 }
 
 /// Runs `tiebeamd restore` and returns its exit status.
-pub fn restore_main(args: RestoreArguments) -> ExitCode {
+pub fn restore_main(args: ClusterRestoreArgs) -> ExitCode {
     report_error_as_exit_code(run_restore(args))
 }
 
-fn run_restore(args: RestoreArguments) -> Result<(), Error> {
+fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
     hardening::harden_process()?;
     let NewNodeArgs { data, node_id, name, listen, advertise } = args.node;
-    let options = RestoreOptions {
+    let options = ClusterRestoreOptions {
         from: args.from,
         data: absolute_path(&data)?,
         node_id,

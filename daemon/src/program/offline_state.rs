@@ -20,7 +20,7 @@ use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decod
 use tiebeam_replica::raft_log::{self, RaftLogCorruption, RaftLogError, RecoveredRaftLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
-use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry};
+use tiebeam_replica::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind};
 
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineStateLoadError {
@@ -312,9 +312,9 @@ impl ReplayedState {
             Proposal::decode(bytes).map_err(|source| OfflineStateLoadError::Entry { index, source })
         };
         let (role, proposal) = match entry.kind {
-            EntryKind::Empty => (None, None),
-            EntryKind::Normal => (None, Some(decoded(&entry.payload)?)),
-            EntryKind::Conf => {
+            RaftLogEntryKind::Empty => (None, None),
+            RaftLogEntryKind::Normal => (None, Some(decoded(&entry.payload)?)),
+            RaftLogEntryKind::Conf => {
                 let (change, context) = decode_member_change(&entry.payload)
                     .map_err(|source| OfflineStateLoadError::Change { index, source })?;
                 (Some(role_after_conf_change(change)), Some(decoded(&context)?))

@@ -9,14 +9,16 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError, NodeKeys};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
 use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
 use crate::program::backup::key_encryption::{self, BackupKeyEncryptionError, DecryptedBackupKeys};
-use crate::program::init::{ClusterInitOptions, InitError, require_empty_dir, validate_options};
+use crate::program::init::{
+    ClusterInitError, ClusterInitOptions, require_empty_dir, validate_options,
+};
 use crate::program::recover::confirm::os_user;
 use crate::program::recover::issue_certificates;
 use serde_json::{Map, json};
@@ -38,13 +40,15 @@ use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
-use tiebeamd_store::history::{HistoryError, HistoryOptions, RunningHistoryStore, verify_segments};
+use tiebeamd_store::history::{
+    HistoryError, HistoryStoreOpenOptions, RunningHistoryStore, verify_segments,
+};
 
 const UNPACKED_FOLDERS: [&str; 3] =
     [archive_format::HISTORY, archive_format::BLOBS, archive_format::FILES];
 
 #[derive(Clone, Debug)]
-pub struct RestoreOptions {
+pub struct ClusterRestoreOptions {
     /// The path of the backup file.
     pub from: PathBuf,
     /// The data folder; must be empty or not exist.
@@ -63,13 +67,13 @@ pub struct RestoreOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
+pub enum ClusterBackupRestoreError {
     /// The data directory is not empty.
     #[error("{} is not empty: restore makes a new node and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
     /// An argument is invalid, or the data directory cannot be used.
     #[error("the node cannot be made")]
-    Node(#[source] InitError),
+    Node(#[source] ClusterInitError),
     /// The backup cannot be read.
     #[error("the backup cannot be used")]
     File(#[source] BackupFileError),
@@ -91,7 +95,7 @@ pub enum RestoreError {
     Open(#[source] BackupKeyEncryptionError),
     /// The keys cannot be written.
     #[error("the keys cannot be written")]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
@@ -131,14 +135,14 @@ pub enum RestoreError {
     Identity(#[source] NodeIdentityFileError),
 }
 
-impl From<BackupFileError> for RestoreError {
-    fn from(error: BackupFileError) -> RestoreError {
-        RestoreError::File(error)
+impl From<BackupFileError> for ClusterBackupRestoreError {
+    fn from(error: BackupFileError) -> ClusterBackupRestoreError {
+        ClusterBackupRestoreError::File(error)
     }
 }
 
 #[derive(Debug)]
-pub struct RestoreReport {
+pub struct ClusterRestoreReport {
     pub manifest: archive_format::BackupManifest,
     /// The backup's digest.
     pub digest: String,
@@ -153,24 +157,27 @@ pub struct RestoreReport {
 /// Makes a new node from a backup.
 ///
 /// # Errors
-/// See [`RestoreError`]. Files that were already written stay in the directory, so a second run
-/// refuses it.
-pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> {
+/// See [`ClusterBackupRestoreError`]. Files that were already written stay in the directory, so a
+/// second run refuses it.
+pub fn restore_from_backup(
+    options: &ClusterRestoreOptions,
+) -> Result<ClusterRestoreReport, ClusterBackupRestoreError> {
     let backup = VerifiedBackup::open(&options.from)?;
     validate_restore_options(options, &backup)?;
     let opened = decrypt_backup_keys(options, &backup)?;
     let body = backup
         .read_entry(archive_format::STATE)?
-        .ok_or(RestoreError::MissingEntry(archive_format::STATE))?;
-    let mut state = tiebeam_core::state_snapshot::decode(&body).map_err(RestoreError::State)?;
+        .ok_or(ClusterBackupRestoreError::MissingEntry(archive_format::STATE))?;
+    let mut state =
+        tiebeam_core::state_snapshot::decode(&body).map_err(ClusterBackupRestoreError::State)?;
     drop(body);
     let records = verify_tail_records(&backup, &state)?;
     let raft_id = state.next_raft_id(options.node_id);
     if RaftId(raft_id).incarnation() == u16::MAX {
-        return Err(RestoreError::UsedUp(options.node_id));
+        return Err(ClusterBackupRestoreError::UsedUp(options.node_id));
     }
     let data = &options.data;
-    durable_file::ensure_dir(data, 0o700).map_err(RestoreError::Write)?;
+    durable_file::ensure_dir(data, 0o700).map_err(ClusterBackupRestoreError::Write)?;
     let identity = Identity {
         format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
@@ -188,7 +195,8 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     extract_history_and_files(data, &backup)?;
     let new = build_restore_params(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
-    let new_records = state.reset_to_single_node_cluster(&new).map_err(RestoreError::Config)?;
+    let new_records =
+        state.reset_to_single_node_cluster(&new).map_err(ClusterBackupRestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
@@ -196,22 +204,22 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     let disk = FilesystemRaftDisk::new(data);
     let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
-        .map_err(RestoreError::Replica)?;
+        .map_err(ClusterBackupRestoreError::Replica)?;
     let text = settings::template::render_settings_file(&settings);
     durable_file::create_new_file(&data.join(settings::FILE), text.as_bytes(), 0o600)
-        .map_err(RestoreError::Write)?;
+        .map_err(ClusterBackupRestoreError::Write)?;
     // As in `init`, low disk space is not an error here. The node reports it when it runs.
     DiskSpaceMonitor::new(data).measure_and_adjust_reserve(&settings.disk);
-    identity.write_once(data).map_err(RestoreError::Identity)?;
+    identity.write_once(data).map_err(ClusterBackupRestoreError::Identity)?;
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     let VerifiedBackup { manifest, digest, .. } = backup;
-    Ok(RestoreReport { manifest, digest, state, new_ca, ca_file })
+    Ok(ClusterRestoreReport { manifest, digest, state, new_ca, ca_file })
 }
 
 fn validate_restore_options(
-    options: &RestoreOptions,
+    options: &ClusterRestoreOptions,
     backup: &VerifiedBackup,
-) -> Result<(), RestoreError> {
+) -> Result<(), ClusterBackupRestoreError> {
     let as_init = ClusterInitOptions {
         data: options.data.clone(),
         node_id: options.node_id,
@@ -223,23 +231,27 @@ fn validate_restore_options(
     };
     let checked = validate_options(&as_init).and_then(|()| require_empty_dir(&options.data));
     checked.map_err(|error| match error {
-        InitError::NotEmpty(folder) => RestoreError::NotEmpty(folder),
-        other => RestoreError::Node(other),
+        ClusterInitError::NotEmpty(folder) => ClusterBackupRestoreError::NotEmpty(folder),
+        other => ClusterBackupRestoreError::Node(other),
     })
 }
 
 /// Decrypts the cluster's keys. Returns `None` with `--without-secrets`.
 fn decrypt_backup_keys(
-    options: &RestoreOptions,
+    options: &ClusterRestoreOptions,
     backup: &VerifiedBackup,
-) -> Result<Option<DecryptedBackupKeys>, RestoreError> {
+) -> Result<Option<DecryptedBackupKeys>, ClusterBackupRestoreError> {
     if options.without_secrets {
         return Ok(None);
     }
-    let sealed = backup.read_entry(archive_format::KEYS)?.ok_or(RestoreError::NoKeys)?;
-    let file = options.passphrase_file.as_ref().ok_or(RestoreError::NoPassphrase)?;
-    let passphrase = key_encryption::read_passphrase(file).map_err(RestoreError::Open)?;
-    key_encryption::decrypt_keys(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
+    let sealed =
+        backup.read_entry(archive_format::KEYS)?.ok_or(ClusterBackupRestoreError::NoKeys)?;
+    let file = options.passphrase_file.as_ref().ok_or(ClusterBackupRestoreError::NoPassphrase)?;
+    let passphrase =
+        key_encryption::read_passphrase(file).map_err(ClusterBackupRestoreError::Open)?;
+    key_encryption::decrypt_keys(&sealed, &passphrase)
+        .map(Some)
+        .map_err(ClusterBackupRestoreError::Open)
 }
 
 /// Checks the backup's state against its manifest, and returns the history records that are newer
@@ -248,31 +260,34 @@ fn decrypt_backup_keys(
 fn verify_tail_records(
     backup: &VerifiedBackup,
     state: &State,
-) -> Result<Vec<Archived>, RestoreError> {
+) -> Result<Vec<Archived>, ClusterBackupRestoreError> {
     let manifest = &backup.manifest;
     let expected = (manifest.index, manifest.revision, manifest.chain_index);
     if expected != (state.applied, state.revision, state.chain.index) {
-        return Err(RestoreError::Inconsistent("State is of another index than the manifest"));
+        return Err(ClusterBackupRestoreError::Inconsistent(
+            "State is of another index than the manifest",
+        ));
     }
     let mut at = parse_chain_head(&manifest.segments_head, manifest.segments_to)?;
     let lines = backup
         .read_entry(archive_format::RECORDS)?
-        .ok_or(RestoreError::MissingEntry(archive_format::RECORDS))?;
+        .ok_or(ClusterBackupRestoreError::MissingEntry(archive_format::RECORDS))?;
     let records: Vec<Archived> = lines
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| Archived { link: at.extend(line), canonical: line.into() })
         .collect();
     if at != (Head { index: state.chain.index, hash: state.chain.head }) {
-        return Err(RestoreError::Inconsistent(
+        return Err(ClusterBackupRestoreError::Inconsistent(
             "the history does not lead to State's newest record",
         ));
     }
     Ok(records)
 }
 
-fn parse_chain_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
-    let hash = chain::from_text(hash).ok_or(RestoreError::Inconsistent("a hash is none"))?;
+fn parse_chain_head(hash: &str, index: u64) -> Result<Head, ClusterBackupRestoreError> {
+    let hash =
+        chain::from_text(hash).ok_or(ClusterBackupRestoreError::Inconsistent("a hash is none"))?;
     Ok(Head { index, hash })
 }
 
@@ -282,32 +297,37 @@ fn write_keys_and_certificates(
     backup: &VerifiedBackup,
     opened: Option<DecryptedBackupKeys>,
     node: (&Identity, &Settings),
-) -> Result<(NodeKeys, bool), RestoreError> {
+) -> Result<(NodeKeys, bool), ClusterBackupRestoreError> {
     let (cluster, ca_key) = match opened {
         Some(opened) => (opened.cluster, opened.ca_key),
-        None => (ClusterKeyRingHandle::generate().map_err(RestoreError::Keys)?, None),
+        None => (ClusterKeyRingHandle::generate().map_err(ClusterBackupRestoreError::Keys)?, None),
     };
     let certificate = backup
         .read_entry(archive_format::CA)?
-        .ok_or(RestoreError::MissingEntry(archive_format::CA))?;
+        .ok_or(ClusterBackupRestoreError::MissingEntry(archive_format::CA))?;
     let certificate = String::from_utf8_lossy(&certificate).into_owned();
     let ca_key = ca_key.filter(|key| ca::key_matches_cert(key, &certificate));
     let new_ca = ca_key.is_none();
-    let keys =
-        NodeKeys::create_with_cluster_keys(data, cluster, ca_key).map_err(RestoreError::Keys)?;
+    let keys = NodeKeys::create_with_cluster_keys(data, cluster, ca_key)
+        .map_err(ClusterBackupRestoreError::Keys)?;
     if !new_ca {
         ca::write_certificate(data, ca::CA_CERTIFICATE, &certificate)
-            .map_err(RestoreError::Certificates)?;
+            .map_err(ClusterBackupRestoreError::Certificates)?;
     }
-    let ca_key = keys.ca_private_key().ok_or(RestoreError::NoKeys)?;
-    issue_certificates(data, &keys, ca_key, node, new_ca).map_err(RestoreError::Certificates)?;
+    let ca_key = keys.ca_private_key().ok_or(ClusterBackupRestoreError::NoKeys)?;
+    issue_certificates(data, &keys, ca_key, node, new_ca)
+        .map_err(ClusterBackupRestoreError::Certificates)?;
     Ok((keys, new_ca))
 }
 
 /// Extracts the history, the command outputs and the buckets' files into the data directory.
-fn extract_history_and_files(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
+fn extract_history_and_files(
+    data: &Path,
+    backup: &VerifiedBackup,
+) -> Result<(), ClusterBackupRestoreError> {
     for folder in UNPACKED_FOLDERS {
-        durable_file::ensure_dir(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
+        durable_file::ensure_dir(&data.join(folder), 0o700)
+            .map_err(ClusterBackupRestoreError::Write)?;
     }
     backup.for_each_entry(&mut |name, reader| {
         if !UNPACKED_FOLDERS.iter().any(|folder| name.starts_with(folder)) {
@@ -315,10 +335,10 @@ fn extract_history_and_files(data: &Path, backup: &VerifiedBackup) -> Result<(),
         }
         // Opening the backup has verified that no entry name escapes its directory.
         let path = data.join(name);
-        write_file(&path, reader).map_err(|error| RestoreError::Unpack(path, error))
+        write_file(&path, reader).map_err(|error| ClusterBackupRestoreError::Unpack(path, error))
     })?;
     for folder in UNPACKED_FOLDERS {
-        durable_file::sync_folder(&data.join(folder)).map_err(RestoreError::Write)?;
+        durable_file::sync_folder(&data.join(folder)).map_err(ClusterBackupRestoreError::Write)?;
     }
     Ok(())
 }
@@ -331,11 +351,11 @@ fn write_file(path: &Path, reader: &mut dyn Read) -> io::Result<()> {
 }
 
 fn build_restore_params(
-    options: &RestoreOptions,
+    options: &ClusterRestoreOptions,
     backup: &VerifiedBackup,
     state: &State,
     (keys, settings): (&NodeKeys, &Settings),
-) -> Result<ClusterRecoveryParams, RestoreError> {
+) -> Result<ClusterRecoveryParams, ClusterBackupRestoreError> {
     let manifest = &backup.manifest;
     let made = manifest.made.to_rfc3339();
     let mut facts = Map::new();
@@ -350,7 +370,8 @@ fn build_restore_params(
         node: options.node_id,
         name: options.name.clone(),
         address: settings.advertised_address(),
-        key_hash: ca::public_key_hash(&keys.node_key).map_err(RestoreError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key)
+            .map_err(ClusterBackupRestoreError::Certificates)?,
         by: os_user(),
         wall: wall_now(),
         reason: format!("restored from the backup of {made}"),
@@ -367,10 +388,11 @@ fn append_and_verify_history(
     from: Head,
     records: impl Iterator<Item = Archived>,
     state: &State,
-) -> Result<(), RestoreError> {
-    let failed = RestoreError::History;
-    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from)))
-        .map_err(failed)?;
+) -> Result<(), ClusterBackupRestoreError> {
+    let failed = ClusterBackupRestoreError::History;
+    let thread =
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data, Some(from)))
+            .map_err(failed)?;
     let missing = thread.opened.missing;
     let written = (|| {
         for record in records {
@@ -382,19 +404,25 @@ fn append_and_verify_history(
     written.map_err(failed)?;
     stopped.map_err(failed)?;
     if let Some((from, to)) = missing {
-        return Err(RestoreError::Broken(format!("records {from} to {to} are missing")));
+        return Err(ClusterBackupRestoreError::Broken(format!(
+            "records {from} to {to} are missing"
+        )));
     }
     let mut report = verify_segments(&data.join("history"), None).map_err(failed)?;
     report.add_gaps_at_range_ends(state.chain.floor_index, state.chain.index);
     if let Some(problem) = report.problems.first() {
         let what = format!("{}: {}", problem.path.display(), problem.what);
-        return Err(RestoreError::Broken(what));
+        return Err(ClusterBackupRestoreError::Broken(what));
     }
     if let Some((from, to)) = report.gaps.first() {
-        return Err(RestoreError::Broken(format!("records {from} to {to} are missing")));
+        return Err(ClusterBackupRestoreError::Broken(format!(
+            "records {from} to {to} are missing"
+        )));
     }
     if report.head != chain::to_text(&state.chain.head) {
-        return Err(RestoreError::Broken("it ends in another record than State's".to_owned()));
+        return Err(ClusterBackupRestoreError::Broken(
+            "it ends in another record than State's".to_owned(),
+        ));
     }
     Ok(())
 }

@@ -8,9 +8,9 @@ use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
 use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
+use crate::engine::login_account_lookup::ReplicatedUserDirectory;
 use crate::engine::probe_process::DeviceProbeProcessHandle;
 use crate::engine::unrecorded_read_results::UnrecordedReadResultStore;
-use crate::engine::user_directory::ReplicatedUserDirectory;
 use crate::local::ca;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
@@ -37,7 +37,7 @@ use tiebeam_proto::chain::Head;
 use tiebeamd_host::{
     LocalCommandRunner, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState,
 };
-use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -182,7 +182,7 @@ impl DaemonStartupBuilder {
             codes: Default::default(),
             database_statuses: Default::default(),
             device_states: Default::default(),
-            retry_errors: Default::default(),
+            background_task_errors: Default::default(),
             probe: DeviceProbeProcessHandle::new(host.daemon_binary_path().to_owned(), &data),
             data,
             settings: ArcSwap::from_pointee(settings),
@@ -237,10 +237,11 @@ impl RecoveredNodeStorage {
         // repairable gap, because the snapshot may have come from the leader. A sole voter takes
         // all its snapshots itself, so its history must be complete.
         let start = match alone {
-            true => HistoryOptions::in_data_dir(data, None),
-            false => {
-                HistoryOptions::for_recovery(data, Head { index: chain.index, hash: chain.head })
-            }
+            true => HistoryStoreOpenOptions::in_data_dir(data, None),
+            false => HistoryStoreOpenOptions::for_recovery(
+                data,
+                Head { index: chain.index, hash: chain.head },
+            ),
         };
         let history = RunningHistoryStore::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
@@ -306,7 +307,7 @@ fn spawn_job_file_writer(
         history: history.history.clone(),
         handle: history.handle.clone(),
         jobs_waiting: jobs_waiting.clone(),
-        limits: job_yaml::JobFileLimits::default(),
+        limits: job_yaml::JobYamlRetentionLimits::default(),
     })
     .map_err(DaemonRunError::JobFiles)
 }

@@ -16,9 +16,12 @@ use std::sync::Arc;
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::public_url::PublicUrl;
+use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, BucketRequest, UploadBody};
+use tiebeamd_front::bucket_request::{
+    BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
+    IncomingFileBucketHttpRequest,
+};
 use tiebeamd_front::service_trait::{
     API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
     MasterHostAndName, MasterLocation, NodeJoinHttpRequest, RequestCredentials, RpcCallContext,
@@ -162,7 +165,7 @@ impl DaemonApiService for ClientRpcService {
         // Also accept the names that are reserved for jobs that this version does not provide. A
         // call to such a name then gets the specific error for reserved names.
         tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
-            || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
+            || tiebeam_jobs::future_job_names::is_reserved_job_name(name)
     }
 
     fn login(
@@ -223,9 +226,9 @@ impl DaemonApiService for ClientRpcService {
 
     fn handle_bucket_request<'a>(
         &self,
-        request: BucketRequest,
-        body: &'a mut UploadBody,
-    ) -> BoxFuture<'a, Result<BucketReply, BucketHttpError>> {
+        request: IncomingFileBucketHttpRequest,
+        body: &'a mut IncomingBucketUploadBody,
+    ) -> BoxFuture<'a, Result<BucketHttpReply, BucketEndpointErrorResponse>> {
         Box::pin(super::buckets::handle_request(self.0.clone(), request, body))
     }
 
@@ -320,7 +323,7 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn origin_allowed(&self, origin: &str) -> bool {
-        let public = || PublicUrl::from_config(&self.engine().applied.state().config);
+        let public = || WebConsolePublicUrl::from_config(&self.engine().applied.state().config);
         self.engine().settings.load().rpc.origins.iter().any(|allowed| allowed == origin)
             || public().is_some_and(|public| public.origin == origin)
     }
@@ -345,6 +348,7 @@ impl DaemonApiService for ClientRpcService {
         is_member
             || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
             || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
-            || PublicUrl::from_config(&state.config).is_some_and(|public| public.host == host)
+            || WebConsolePublicUrl::from_config(&state.config)
+                .is_some_and(|public| public.host == host)
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareDownloadUrlParts, ImageTransferId, LOAD_S,
+    FirmwareDownloadUrlParts, FirmwareTransferAttemptId, LOAD_S,
 };
 use tiebeam_proto::limits::HEAD_READ;
 use tiebeamd_front::byte_range::RangeResponseHead;
@@ -67,7 +67,7 @@ pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
 /// shows that the attempt is in progress.
 fn image_for_active_transfer(
     engine: &Engine,
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
 ) -> Option<FirmwareDownloadUrlParts> {
     let state = engine.applied.state();
     let job = state.jobs.get(&attempt.job).filter(|job| {
@@ -83,7 +83,7 @@ async fn resolve_image_url(
     engine: &Engine,
     path: &str,
 ) -> Option<(String, FirmwareFileNameSizeHash)> {
-    let (attempt, code) = ImageTransferId::parse_download_path(path)?;
+    let (attempt, code) = FirmwareTransferAttemptId::parse_download_path(path)?;
     if image_for_active_transfer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.linearizable_state()).await;
     }

@@ -26,7 +26,7 @@ use tiebeam_core::{State, live_job};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::membership::{RaftMemberChange, decode_member_change};
-use tiebeam_replica::{EntryKind, RaftLogEntry};
+use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::{oneshot, watch};
 
@@ -163,13 +163,13 @@ impl RaftEntryApplier {
         let decoded;
         let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
             // Raft replaces a conf change that it rejects with an empty entry.
-            (_, EntryKind::Empty) => None,
+            (_, RaftLogEntryKind::Empty) => None,
             (Some(waiter), _) => Some(&waiter.proposal),
-            (None, EntryKind::Normal) => {
+            (None, RaftLogEntryKind::Normal) => {
                 decoded = decode_proposal(entry.index, &entry.payload);
                 Some(&decoded)
             }
-            (None, EntryKind::Conf) => {
+            (None, RaftLogEntryKind::Conf) => {
                 let context = decode_member_change(&entry.payload).map(|(_, context)| context);
                 decoded = decode_proposal(entry.index, &context.unwrap_or_default());
                 Some(&decoded)
@@ -189,7 +189,7 @@ impl RaftEntryApplier {
                 batch_out.conf.push((entry.index, accepted));
                 (answer, effects)
             }
-            None if entry.kind == EntryKind::Empty && waiter.is_some() => {
+            None if entry.kind == RaftLogEntryKind::Empty && waiter.is_some() => {
                 let (_, effects) = self.state.apply(entry.index, entry.term, None);
                 (ApplyResult::Stale, effects)
             }
@@ -217,7 +217,7 @@ impl RaftEntryApplier {
     /// earlier term therefore produces no event.
     fn new_master_event(&self, entry: &RaftLogEntry) -> Option<Event> {
         let role = *self.role.borrow();
-        let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
+        let is_first = entry.kind == RaftLogEntryKind::Empty && entry.term > self.state.term;
         let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
         let node = RaftId(leader).node();
         Some(Event {
@@ -276,7 +276,7 @@ fn decode_proposal(index: u64, payload: &[u8]) -> Proposal {
 
 /// For a conf change entry, returns the affected member's raft id and new role.
 fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
-    if entry.kind != EntryKind::Conf {
+    if entry.kind != RaftLogEntryKind::Conf {
         return None;
     }
     Some(match decode_member_change(&entry.payload) {
@@ -333,7 +333,7 @@ mod tests {
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
     use tiebeam_replica::snapshot::{list_snapshot_indices, snapshot_path};
     use tiebeamd_store::history::fixture::ScratchFolder;
-    use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+    use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 
     fn applier(
         folder: &ScratchFolder,
@@ -366,7 +366,8 @@ mod tests {
             std::fs::write(path, "fetched").unwrap();
         }
         let history =
-            RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+                .unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install_snapshot(state);
         let left = list_snapshot_indices(
             &mut crate::local::raft_disk::FilesystemRaftDisk::new(folder.path()),
@@ -386,14 +387,16 @@ mod tests {
         let entry = |(payload, index): (Vec<u8>, u64)| RaftLogEntry {
             index,
             term: 3,
-            kind: EntryKind::Normal,
+            kind: RaftLogEntryKind::Normal,
             payload: payload.into(),
         };
         let entries: Vec<RaftLogEntry> = payloads.zip(state.applied + 1..).map(entry).collect();
         let counted = || {
-            let history =
-                RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None))
-                    .unwrap();
+            let history = RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(
+                folder.path(),
+                None,
+            ))
+            .unwrap();
             let mut applier = applier(&folder, history.handle.clone(), state.clone());
             applier
                 .apply_batch(CommittedEntryBatch { entries: entries.clone(), waiters: Vec::new() });
@@ -418,7 +421,8 @@ mod tests {
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         let folder = ScratchFolder::new();
         let history =
-            RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+                .unwrap();
         let mut applier = applier(&folder, history.handle.clone(), state.clone());
         let mut waiter = applier.applied.wait_for_command_end(1, "run-n11");
         assert!(waiter.try_recv().is_err(), "it runs");

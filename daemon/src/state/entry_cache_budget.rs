@@ -99,12 +99,12 @@ impl RaftEntryCacheBudget {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use tiebeam_replica::EntryKind;
+    use tiebeam_replica::RaftLogEntryKind;
     use tiebeam_replica::membership::RaftMemberChange;
 
     fn entry(index: u64, bytes: usize) -> RaftLogEntry {
         let payload = Bytes::from(vec![0; bytes]);
-        RaftLogEntry { index, term: 1, kind: EntryKind::Normal, payload }
+        RaftLogEntry { index, term: 1, kind: RaftLogEntryKind::Normal, payload }
     }
 
     #[test]

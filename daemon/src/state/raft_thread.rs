@@ -154,7 +154,7 @@ enum RaftQueueDrainResult {
 }
 
 /// The raft thread's initial values and shared state.
-pub struct RaftThreadOptions {
+pub struct RaftThreadStartupState {
     /// The interval between raft ticks.
     pub tick: Duration,
     /// Index before the first entry of the log.
@@ -217,7 +217,7 @@ impl RaftThread {
         to_apply: SyncSender<ApplyThreadMessage>,
         role: watch::Sender<RaftLeadershipView>,
         outbox: Arc<dyn RaftPeerSender>,
-        options: RaftThreadOptions,
+        options: RaftThreadStartupState,
     ) -> RaftThread {
         let own = node.status().id;
         RaftThread {

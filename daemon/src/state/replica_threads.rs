@@ -3,7 +3,7 @@
 use super::apply_thread::RaftEntryApplier;
 use super::entry_cache_budget::is_sole_member;
 use super::proposal_queue::ProposalQueue;
-use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadMessage, RaftThreadOptions};
+use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadMessage, RaftThreadStartupState};
 use super::snapshotter::Snapshotter;
 use super::{exit_on_panic, log_writer};
 use crate::local::node_identity::Identity;
@@ -29,7 +29,7 @@ use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::raft_log::{RaftLogSettings, RaftLogWriter};
 use tiebeam_replica::raft_node::{self as replica, RaftNode, RaftNodeSettings};
 use tiebeam_replica::recovery::{self, RaftNodeStartState, RaftRecoveryError};
-use tiebeam_replica::{EntryKind, RaftLogEntry};
+use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::watch;
 
@@ -127,7 +127,7 @@ impl RecoveredReplica {
     /// Whether this node is certainly the only voter: the snapshot lists no other voter, and the
     /// log after the snapshot has no membership change.
     pub fn is_only_voter(&self) -> bool {
-        let changes = |entry: &RaftLogEntry| entry.kind == EntryKind::Conf;
+        let changes = |entry: &RaftLogEntry| entry.kind == RaftLogEntryKind::Conf;
         self.start.snapshot.membership.is_only_voter(self.raft_id)
             && !self.start.entries.iter().any(changes)
     }
@@ -185,7 +185,7 @@ impl RecoveredReplica {
         let by_apply = applied.clone();
         let inbox = proposals.clone();
         let options =
-            RaftThreadOptions { tick, floor, snapshot, alone, metrics, proposals, applied };
+            RaftThreadStartupState { tick, floor, snapshot, alone, metrics, proposals, applied };
         let outbox = wiring.outbox;
         let role = wiring.role;
         let threads = vec![

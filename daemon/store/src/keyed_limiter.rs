@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 #[derive(Debug)]
-pub struct KeyedLimiter {
+pub struct OneTaskPerKeyLimiter {
     concurrent_max: usize,
     in_flight: Mutex<BTreeSet<String>>,
     freed: Notify,
@@ -14,13 +14,17 @@ pub struct KeyedLimiter {
 /// The right to work on one key. Dropping the permit lets another task acquire that key.
 #[derive(Debug)]
 pub struct KeyedPermit {
-    limiter: Arc<KeyedLimiter>,
+    limiter: Arc<OneTaskPerKeyLimiter>,
     key: String,
 }
 
-impl KeyedLimiter {
-    pub fn new(concurrent_max: usize) -> Arc<KeyedLimiter> {
-        Arc::new(KeyedLimiter { concurrent_max, in_flight: Mutex::default(), freed: Notify::new() })
+impl OneTaskPerKeyLimiter {
+    pub fn new(concurrent_max: usize) -> Arc<OneTaskPerKeyLimiter> {
+        Arc::new(OneTaskPerKeyLimiter {
+            concurrent_max,
+            in_flight: Mutex::default(),
+            freed: Notify::new(),
+        })
     }
 
     fn in_flight(&self) -> MutexGuard<'_, BTreeSet<String>> {
@@ -60,7 +64,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_is_limited_per_key_and_in_total() {
-        let limiter = KeyedLimiter::new(2);
+        let limiter = OneTaskPerKeyLimiter::new(2);
         let spawn_acquire = |key| {
             let limiter = limiter.clone();
             tokio::spawn(async move { limiter.acquire(key).await })

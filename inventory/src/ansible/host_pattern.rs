@@ -1,12 +1,12 @@
 //! Ansible's host patterns: `n[01:20]`, `db-[a:f]`, `n[1:9:2]`, with an optional `:port`.
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use crate::hostlist::NAMES_MAX;
 
 /// Expands an Ansible host pattern into its host names and its optional port.
 pub fn expand_host_pattern<'a>(
     pattern: &'a str,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult<(Vec<String>, Option<&'a str>)> {
     let (mut rest, port) = match pattern.rsplit_once(':') {
         Some((names, port)) if port.parse::<u16>().is_ok() => (names, Some(port)),

@@ -1,7 +1,7 @@
 //! Ansible's INI syntax: `[group]` with hosts, `[group:vars]` and `[group:children]`.
 
 use super::{AnsibleInventory, AnsibleVariables};
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use crate::name_validation;
 
 /// Parses a header such as `[web:vars]` into group and kind. Rejects `[1-4]`, which is a range in
@@ -21,7 +21,7 @@ pub fn is_section_header(line: &str) -> bool {
 pub(super) fn parse_ini(
     text: &str,
     model: &mut AnsibleInventory,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     let mut current = ("ungrouped", "hosts");
     for (at, line) in text.lines().map(str::trim).enumerate() {
@@ -63,7 +63,7 @@ fn parse_host_line(
     line: &str,
     group: &str,
     model: &mut AnsibleInventory,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     let words = shlex::split(line).ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
     let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };

@@ -8,7 +8,7 @@ mod yaml;
 pub use ini::is_section_header;
 pub use yaml::has_yaml_groups;
 
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use crate::column_mapping::ColumnTargetDeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,10 @@ struct AnsibleInventory {
     groups: BTreeMap<String, AnsibleGroup>,
 }
 
-pub fn parse_ansible_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+pub fn parse_ansible_inventory(
+    text: &str,
+    builder: &mut ImportedDeviceListBuilder,
+) -> InventoryParseResult {
     let mut model = AnsibleInventory::default();
     match yaml::parse_groups(text) {
         Ok(Some(groups)) => yaml::read_groups(&groups, &mut model, builder)?,
@@ -61,7 +64,7 @@ impl AnsibleInventory {
         pattern: &str,
         group: &str,
         variables: &AnsibleVariables,
-        builder: &mut InventoryBuilder,
+        builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult {
         let line = builder.line;
         let (names, port) = host_pattern::expand_host_pattern(pattern, builder)?;
@@ -84,7 +87,7 @@ impl AnsibleInventory {
     /// The distance of each group from `all`. A deeper group's variables win.
     fn group_depths(
         &self,
-        builder: &mut InventoryBuilder,
+        builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult<BTreeMap<&str, usize>> {
         let mut depths: BTreeMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
@@ -123,7 +126,10 @@ impl AnsibleInventory {
         found
     }
 
-    fn add_hosts_as_devices(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    fn add_hosts_as_devices(
+        &self,
+        builder: &mut ImportedDeviceListBuilder,
+    ) -> InventoryParseResult {
         let depths = self.group_depths(builder)?;
         for (name, host) in &self.hosts {
             let mut groups = Vec::from_iter(self.transitive_groups(host));
@@ -168,7 +174,7 @@ fn set_device_variable(
     device: &str,
     variable: &str,
     value: Option<&str>,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     let field = match variable {
         "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),

@@ -1,7 +1,7 @@
 //! Ansible's YAML syntax, and the JSON that `ansible-inventory --list` prints.
 
 use super::{AnsibleInventory, AnsibleVariables};
-use crate::builder::{InventoryBuilder, InventoryParseResult};
+use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::Value;
 use tiebeam_proto::yaml::{self, Content, Name, Node};
 
@@ -43,7 +43,7 @@ pub fn has_yaml_groups(text: &str) -> bool {
 pub(super) fn read_groups(
     groups: &YamlMapEntries,
     model: &mut AnsibleInventory,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     groups.iter().try_for_each(|(name, node)| read_group(name, node, model, builder))
 }
@@ -52,7 +52,7 @@ fn read_group(
     group: &Name,
     node: &Node,
     model: &mut AnsibleInventory,
-    builder: &mut InventoryBuilder,
+    builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
     // `_meta` holds host variables and is not a group.
     let name = if group.text == "_meta" { "all" } else { &group.text };

@@ -5,7 +5,7 @@
 //! both YAML 1.1 and 1.2 read it as a string. Unprintable characters are escaped. [`super`] decides
 //! the order of keys. The emitter never fails or panics.
 
-use super::JobFileSectionKind;
+use super::JobRecordYamlSection;
 use serde_json::{Map, Number, Value};
 
 /// The maximum line width for an inline list or map in a job file. A wider container is written
@@ -32,13 +32,13 @@ impl JobYamlEmitter {
     pub(super) fn write_document(&mut self, value: &Value) {
         match value {
             Value::Array(items) if !items.is_empty() => {
-                self.write_items(0, items, JobFileSectionKind::Foreign, false)
+                self.write_items(0, items, JobRecordYamlSection::Foreign, false)
             }
             Value::Object(map) if !map.is_empty() => {
-                self.write_entries(0, map, JobFileSectionKind::Foreign, false)
+                self.write_entries(0, map, JobRecordYamlSection::Foreign, false)
             }
             _ => {
-                self.try_write_inline(2, value, JobFileSectionKind::Foreign, false);
+                self.try_write_inline(2, value, JobRecordYamlSection::Foreign, false);
                 // Remove the leading space that `try_write_inline` wrote, because no key precedes
                 // this value.
                 self.out.remove(0);
@@ -53,7 +53,7 @@ impl JobYamlEmitter {
         indent: usize,
         key: &str,
         value: &Value,
-        (part, open): (JobFileSectionKind, bool),
+        (part, open): (JobRecordYamlSection, bool),
     ) {
         if key.len() > KEY_BYTES_MAX {
             self.write_explicit_key_pair(indent, key, value, part);
@@ -77,7 +77,7 @@ impl JobYamlEmitter {
         indent: usize,
         key: &str,
         value: &Value,
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
     ) {
         self.out.push_str("? ");
         self.write_quoted(key);
@@ -94,7 +94,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         value: &Value,
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
         open: bool,
     ) -> bool {
         let start = self.out.len();
@@ -133,7 +133,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         map: &Map<String, Value>,
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
         mut begun: bool,
     ) {
         for (key, value) in part.sorted_entries(map) {
@@ -145,7 +145,7 @@ impl JobYamlEmitter {
                 indent,
                 key,
                 value,
-                (inner, inner == JobFileSectionKind::Commands),
+                (inner, inner == JobRecordYamlSection::Commands),
             );
         }
     }
@@ -154,7 +154,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         items: &[Value],
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
         mut begun: bool,
     ) {
         for item in items {
@@ -166,7 +166,7 @@ impl JobYamlEmitter {
                 indent + 2,
                 item,
                 part,
-                matches!(part, JobFileSectionKind::Commands | JobFileSectionKind::Addenda),
+                matches!(part, JobRecordYamlSection::Commands | JobRecordYamlSection::Addenda),
             ) {
                 continue;
             }
@@ -183,7 +183,7 @@ impl JobYamlEmitter {
     pub(super) fn write_flow_style(
         &mut self,
         value: &Value,
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
         end: usize,
     ) -> bool {
         match value {
@@ -211,7 +211,7 @@ impl JobYamlEmitter {
     fn write_flow_map(
         &mut self,
         map: &Map<String, Value>,
-        part: JobFileSectionKind,
+        part: JobRecordYamlSection,
         end: usize,
     ) -> bool {
         for (at, (key, value)) in part.sorted_entries(map).into_iter().enumerate() {
@@ -245,12 +245,12 @@ impl JobYamlEmitter {
         }
     }
 
-    fn write_string(&mut self, text: &str, part: JobFileSectionKind, flow: bool) {
+    fn write_string(&mut self, text: &str, part: JobRecordYamlSection, flow: bool) {
         let bare = match flow {
             true => is_plain_scalar(text) && !text.contains(' '),
             false => is_plain_scalar(text) || (self.columns == 0 && can_omit_quotes(text)),
         };
-        if bare || (part != JobFileSectionKind::Foreign && is_timestamp(text)) {
+        if bare || (part != JobRecordYamlSection::Foreign && is_timestamp(text)) {
             self.out.push_str(text);
         } else {
             self.write_quoted(text);

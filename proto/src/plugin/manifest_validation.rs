@@ -1,7 +1,8 @@
 //! Parses and validates a plug-in's manifest, `plugin.yaml`. Every error gives its line number.
 
 use super::{
-    MANIFEST_BYTES_MAX, PluginJob, PluginJobKind, PluginManifest, PluginParam, PluginParamType,
+    MANIFEST_BYTES_MAX, PluginJob, PluginJobAccessMode, PluginManifest, PluginParam,
+    PluginParamType,
 };
 use crate::placeholders;
 use crate::yaml::{self, Content, Node, Place, YamlError};
@@ -193,7 +194,7 @@ fn check_job(job: &PluginJob) -> Result<(), PluginManifestViolation> {
             "an example has an unknown parameter",
         )?;
     }
-    let is_act = job.kind == PluginJobKind::Act;
+    let is_act = job.kind == PluginJobAccessMode::Act;
     let is_folder = |path: &String| path.starts_with('/') && is_safe_path(path);
     let is_group = |name: &String| is_lowercase_identifier(name.trim_start_matches('_'), 32, b"_-");
     let rules = [

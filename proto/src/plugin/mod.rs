@@ -42,7 +42,7 @@ fn first_version() -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
-pub enum PluginJobKind {
+pub enum PluginJobAccessMode {
     /// The job changes nothing.
     Read,
     /// The job may change the plug-in's own part of the cluster configuration.
@@ -57,7 +57,7 @@ pub enum PluginJobKind {
 #[non_exhaustive]
 pub struct PluginJob {
     /// The job's kind, which determines what the job may change.
-    pub kind: PluginJobKind,
+    pub kind: PluginJobAccessMode,
     /// A one-line description, which is shown in the list of jobs.
     pub summary: String,
     /// The command line. Its first item is the program, as an absolute path or a path in the
@@ -163,7 +163,7 @@ pub enum PluginParamType {
 impl PluginJob {
     /// Whether the job runs on one node only, which a `modify` job always does.
     pub fn runs_on_single_node(&self) -> bool {
-        self.once || self.kind == PluginJobKind::Modify
+        self.once || self.kind == PluginJobAccessMode::Modify
     }
 
     /// The selectors in `nodes`. `None` if one of them is neither a text nor a number.

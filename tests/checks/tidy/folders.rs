@@ -44,7 +44,7 @@ const SHARED_BY_JOBS: [&str; 18] = [
     "plan_lookup",
     "plugin_declarations",
     "plugin_run",
-    "reserved_names",
+    "future_job_names",
 ];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];

@@ -8,7 +8,7 @@ use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::device_state::DeviceState;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
+    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
@@ -129,7 +129,7 @@ impl SimulatedSite {
     pub fn survey(&self, node: u32, survey: &DevicePollRequest) -> DevicePollResult {
         self.current_boot(node)
             .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the member is down"))?;
-        if survey.question == DeviceProbeKind::Slurm {
+        if survey.question == DeviceProbeOperation::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
         let targets = survey.targets.iter();

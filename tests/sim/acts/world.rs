@@ -20,13 +20,13 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
-use tiebeam_executor::node_command_steps::{
-    self, CommandNodeLiveness, CommandProposalRetryDecision, NextCommandStep,
+use tiebeam_executor::node_command_next_step::{
+    self, CommandNodeLiveness, CommandProposalRetryDecision, NextJobNodeCommandStep,
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
 use tiebeam_jobs::environment_traits::{
-    ClusterAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+    ClusterAccess, CryptoOperationsForJobs, JobClock, ProbeAndImageStoreAccess,
 };
 use tiebeam_jobs::{CommandRequest, JobEnvironment, JobError};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -56,7 +56,7 @@ impl SimulatedJobEnvironment {
         let answer = self.sim.site().apply(body);
         self.delay_for_log().await;
         let site = self.sim.site();
-        match node_command_steps::decide_after_intent_proposal(
+        match node_command_next_step::decide_after_intent_proposal(
             &site.state,
             self.job,
             ProposalOutcome::Applied(&answer),
@@ -72,7 +72,7 @@ impl SimulatedJobEnvironment {
         request: &CommandRequest,
         digest: &str,
         began_us: u64,
-    ) -> NextCommandStep {
+    ) -> NextJobNodeCommandStep {
         let site = self.sim.site();
         let online = site.seems_online(request.node) || site.must_stop(self.job);
         let node = CommandNodeLiveness::from_offline_duration(
@@ -80,7 +80,7 @@ impl SimulatedJobEnvironment {
             site.now_us() - began_us,
             request.timeout_s * SECOND,
         );
-        node_command_steps::next_command_action(
+        node_command_next_step::next_command_action(
             &site.state,
             (self.job, &request.key),
             digest,
@@ -104,15 +104,15 @@ impl SimulatedJobEnvironment {
                     self.clone().propose(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
                 }
-                Ok(_) | Err(NextCommandStep::Await | NextCommandStep::AwaitNode) => {
+                Ok(_) | Err(NextJobNodeCommandStep::Await | NextJobNodeCommandStep::AwaitNode) => {
                     self.sim.clock.sleep(TICK).await
                 }
-                Err(NextCommandStep::Ended(record)) => return Ok(*record),
-                Err(NextCommandStep::Refused(refusal)) => return Err(refusal.into()),
-                Err(NextCommandStep::GiveUpNode(key)) => {
+                Err(NextJobNodeCommandStep::Ended(record)) => return Ok(*record),
+                Err(NextJobNodeCommandStep::Refused(refusal)) => return Err(refusal.into()),
+                Err(NextJobNodeCommandStep::GiveUpNode(key)) => {
                     drop(self.record_value(&key, Value::Null).await?)
                 }
-                Err(NextCommandStep::ProposeIntent) => {
+                Err(NextJobNodeCommandStep::ProposeIntent) => {
                     self.clone().propose(Body::Intent(intent.clone())).await?
                 }
             }
@@ -178,7 +178,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self
     }
 
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 
@@ -211,7 +211,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
-        node_command_steps::find_unrequested_logged_command(
+        node_command_next_step::find_unrequested_logged_command(
             &JobEnvironment::latest_state(self),
             self.job,
             asked,
@@ -219,7 +219,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
-        node_command_steps::recorded_value(&JobEnvironment::latest_state(self), self.job, key)
+        node_command_next_step::recorded_value(&JobEnvironment::latest_state(self), self.job, key)
     }
 
     fn record_value(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {

@@ -22,7 +22,7 @@ use tiebeam_executor::call_admission::{
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::{refused_scheduled_run, saved_plan_binding};
 use tiebeam_jobs::environment_traits::{
-    DerivedSecretHashAndNonce, JobClock, SealedSecret, SecretsAccess, stub,
+    CryptoOperationsForJobs, DerivedSecretHashAndNonce, JobClock, SealedSecret, stub,
 };
 use tiebeam_jobs::schedules::due_runs::{DueScheduledRun, ScheduleDueTimeCache};
 use tiebeam_jobs::{JobError, Run, find_job};
@@ -53,7 +53,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self
     }
 
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 

@@ -4,12 +4,16 @@
 use super::world::DatabaseWorld;
 use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionQuorum};
 use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
 
 impl DatabaseWorld {
-    pub fn health(&self) -> DatabaseHealth {
+    pub fn health(&self) -> DatabaseWithInstanceStatuses {
         let database = self.database().clone();
-        DatabaseHealth { database, instances: self.observed_instances(), spares: [].into() }
+        DatabaseWithInstanceStatuses {
+            database,
+            instances: self.observed_instances(),
+            spares: [].into(),
+        }
     }
 
     pub fn act_as_operator(&mut self) -> &'static str {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    ConnectedStandby, PostgresPollResult, ReplicationSettings, ReplicationUpstream,
+    ConnectedStandby, PostgresPollResult, PostgresReplicationSettings, ReplicationUpstream,
     SynchronousStandbyNames,
 };
 
@@ -37,7 +37,7 @@ pub struct ModelServer {
     pub base: u64,
     pub accepts_connections: bool,
     pub has_raised_limits: bool,
-    pub loaded: ReplicationSettings,
+    pub loaded: PostgresReplicationSettings,
     /// Whether commits wait. It follows `loaded` only when the checkpointer runs.
     pub commits_wait: bool,
     pub replayed: usize,
@@ -50,7 +50,7 @@ pub struct ModelServer {
 }
 
 impl ModelServer {
-    pub fn started_with(settings: &ReplicationSettings) -> ModelServer {
+    pub fn started_with(settings: &PostgresReplicationSettings) -> ModelServer {
         ModelServer { loaded: settings.clone(), commits_wait: true, ..ModelServer::default() }
     }
 
@@ -76,7 +76,7 @@ impl ModelServer {
         self.waiting.drain(..count).collect()
     }
 
-    pub fn poll(&self, wal: &Wal, written: &ReplicationSettings) -> PostgresPollResult {
+    pub fn poll(&self, wal: &Wal, written: &PostgresReplicationSettings) -> PostgresPollResult {
         let end = if self.is_primary { wal.len() } else { self.replayed };
         let standby = |sender: &WalSender| ConnectedStandby {
             is_synchronous: self.is_synchronous(&sender.standby),

@@ -6,7 +6,8 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, FailoverElectionQuorum,
+    DatabaseFailoverState, DatabaseFailoverStep, DatabaseFailoverStepProposal,
+    FailoverElectionQuorum,
 };
 use tiebeam_core::{ApplyResult, Body, State, feature_level, fixture};
 use tiebeam_databases::agent_protocol::{
@@ -14,7 +15,8 @@ use tiebeam_databases::agent_protocol::{
     PostgresInstanceStatus,
 };
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    ConnectedStandby, PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
+    ConnectedStandby, PostgresReplicationSettings, PrimaryReadinessCheckResult,
+    RequestedPostgresCheckpoint,
 };
 use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
@@ -53,7 +55,7 @@ pub struct ModelNode {
     /// The jobs whose empty data directories wait to be moved into place.
     pub seeds: BTreeSet<String>,
     pub was_primary: bool,
-    pub written: ReplicationSettings,
+    pub written: PostgresReplicationSettings,
     pub server: Option<ModelServer>,
 }
 
@@ -156,8 +158,12 @@ impl DatabaseWorld {
 
     pub fn apply(&mut self, epoch: u32, step: DatabaseFailoverStep) {
         let before = self.state.databases.get("id").cloned().unwrap_or_default();
-        let proposal =
-            DatabaseStepProposal { name: "db".into(), id: "id".into(), epoch, step: step.clone() };
+        let proposal = DatabaseFailoverStepProposal {
+            name: "db".into(),
+            id: "id".into(),
+            epoch,
+            step: step.clone(),
+        };
         let (result, _) = fixture::apply_next_entry(&mut self.state, Body::Database(proposal));
         if result != ApplyResult::Done {
             return;

@@ -19,7 +19,9 @@ use tiebeam_executor::command_agent::{
 use tiebeam_executor::command_journal::{
     CommandStartDecision, FailedCommandStartOutcome, JournalLine,
 };
-use tiebeam_executor::command_result::{CommandOutcomeKind, CommandResultAndOutput, CommandState};
+use tiebeam_executor::command_result::{
+    CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState,
+};
 use tiebeam_replica::RaftNodeInput;
 
 /// Timeout of a report for the master's answer, in microseconds.
@@ -244,7 +246,9 @@ impl Simulation {
             }
             CommandStartDecision::Known => {
                 return Ok(Some(match self.command_state(at, name)? {
-                    Ok(CommandState::Refused { why }) => CommandAgentActionResult::StartFailed(why),
+                    Ok(NodeCommandProcessState::Refused { why }) => {
+                        CommandAgentActionResult::StartFailed(why)
+                    }
                     Ok(_) => CommandAgentActionResult::Started,
                     Err(why) => CommandAgentActionResult::StartFailed(why),
                 }));
@@ -308,21 +312,23 @@ impl Simulation {
         applied_state: &State,
     ) -> Result<Option<CommandAgentActionResult>, Halt> {
         let end = match self.command_state(at, name)? {
-            Ok(CommandState::Ended(end)) => *end,
-            Ok(CommandState::Refused { why }) => {
+            Ok(NodeCommandProcessState::Ended(end)) => *end,
+            Ok(NodeCommandProcessState::Refused { why }) => {
                 CommandResultAndOutput::without_run_details(CommandOutcomeKind::Refused, why)
             }
-            Ok(CommandState::Unknown { evidence }) => CommandResultAndOutput::without_run_details(
-                CommandOutcomeKind::Indeterminate,
-                evidence,
-            ),
-            Ok(CommandState::NotStarted) => {
+            Ok(NodeCommandProcessState::Unknown { evidence }) => {
+                CommandResultAndOutput::without_run_details(
+                    CommandOutcomeKind::Indeterminate,
+                    evidence,
+                )
+            }
+            Ok(NodeCommandProcessState::NotStarted) => {
                 return Ok(Some(CommandAgentActionResult::Failed(
                     "it was not started on this node".to_owned(),
                 )));
             }
             Err(why) => return Ok(Some(CommandAgentActionResult::Failed(why))),
-            Ok(CommandState::Starting | CommandState::Running) => {
+            Ok(NodeCommandProcessState::Starting | NodeCommandProcessState::Running) => {
                 // Schedule a poll at the job's deadline, in case no other event triggers one.
                 let clock_us = self.read_clocks(at, applied_state).clock_us;
                 let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);

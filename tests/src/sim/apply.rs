@@ -9,7 +9,7 @@ use tiebeam_core::apply_effects::{ApplyResult, RaftApplyEffect};
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_replica::membership::{RaftMemberChange, decode_member_change};
-use tiebeam_replica::{EntryKind, RaftLogEntry};
+use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 
 /// The decoded content of an entry and the result of applying it.
 pub(super) struct AppliedOutcome {
@@ -52,7 +52,7 @@ pub(super) fn apply_entry(
     entry: &RaftLogEntry,
 ) -> Result<AppliedOutcome, String> {
     match entry.kind {
-        EntryKind::Conf => {
+        RaftLogEntryKind::Conf => {
             let read = decode_member_change(&entry.payload).map_err(|error| error.to_string())?;
             let (change, context) = read;
             let proposal = Proposal::decode(&context).ok().map(Rc::new);
@@ -65,12 +65,12 @@ pub(super) fn apply_entry(
                 state.apply_conf_change(entry.index, entry.term, role, proposal.as_deref());
             Ok(AppliedOutcome { proposal, answer, effects, change: Some((change, accepted)) })
         }
-        EntryKind::Normal => {
+        RaftLogEntryKind::Normal => {
             let read = decode_cached(entry)?;
             let (answer, effects) = state.apply(entry.index, entry.term, Some(&read));
             Ok(AppliedOutcome { proposal: Some(read), answer, effects, change: None })
         }
-        EntryKind::Empty => {
+        RaftLogEntryKind::Empty => {
             let (answer, effects) = state.apply(entry.index, entry.term, None);
             Ok(AppliedOutcome { proposal: None, answer, effects, change: None })
         }

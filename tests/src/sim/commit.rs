@@ -6,7 +6,9 @@ use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::MemberApplyProgress;
-use tiebeam_executor::commit_wait::{self, MemberApplyWaitTracker, MemberProgressSource};
+use tiebeam_executor::change_propagation_wait::{
+    self, MemberApplyWaitTracker, MemberProgressSource,
+};
 
 /// Entries that a member may be behind and count as caught up.
 const MAX_LAG: u64 = 64;
@@ -80,7 +82,7 @@ impl Simulation {
         let applied_state = &process.applied_state;
         let own = process.identity.node;
         let heard = self.member_view(at);
-        let reached = commit_wait::lowest_applied_index(applied_state, own, &heard);
+        let reached = change_propagation_wait::lowest_applied_index(applied_state, own, &heard);
         let over = wait.is_over(reached, self.clock_us(at));
         over.then(|| wait.status(applied_state, own, process.leadership(), &heard).is_some())
     }

@@ -17,7 +17,7 @@ use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
-use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
+use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
 
 /// The folder of all extents.
 pub(super) const FOLDER: &str = "history";
@@ -315,7 +315,7 @@ impl Archive {
             push_record(&mut bytes, &link.this, record);
             extent.records.push((extent.end.hash, record.as_slice().into()));
         }
-        let file = self.disk.open(DRAFT, OpenMode::Create)?;
+        let file = self.disk.open(DRAFT, RaftFileOpenMode::Create)?;
         self.disk.write_at(file, 0, &bytes)?;
         self.disk.crash_point("history.fill.written")?;
         self.disk.sync(file)?;
@@ -414,7 +414,7 @@ fn next_record(bytes: &[u8], at: &mut Head, library: &DecodeCache) -> Option<Arc
 /// Makes the file of an extent behind `before`, durably.
 fn create_extent(disk: &mut MemDisk, before: Head) -> Result<Extent, DiskError> {
     disk.create_folder(FOLDER)?;
-    let file = disk.open(&extent_path(before), OpenMode::Create)?;
+    let file = disk.open(&extent_path(before), RaftFileOpenMode::Create)?;
     disk.write_at(file, 0, &before.hash)?;
     disk.sync(file)?;
     disk.close(file);
@@ -431,7 +431,7 @@ pub(super) fn begin_at(disk: &MemDisk, head: Head) -> Result<(), DiskError> {
 fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<OpenFileHandle, DiskError> {
     let last = files(disk).into_iter().rfind(|before| *before <= newest.end.index);
     let path = extent_path(Head { index: last.unwrap_or(newest.before.index), ..Head::EMPTY });
-    let file = disk.open(&path, OpenMode::Write)?;
+    let file = disk.open(&path, RaftFileOpenMode::Write)?;
     disk.set_len(file, newest.file_end)?;
     disk.sync(file)?;
     Ok(file)

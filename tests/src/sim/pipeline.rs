@@ -30,7 +30,9 @@ use tiebeam_executor::call_admission::{
     self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
     JobReplanCounter, JobSubmitOutcome, StartedJob,
 };
-use tiebeam_executor::commit_wait::{MemberApplyWaitTracker, change_index_awaiting_members};
+use tiebeam_executor::change_propagation_wait::{
+    MemberApplyWaitTracker, change_index_awaiting_members,
+};
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};

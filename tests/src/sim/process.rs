@@ -35,7 +35,7 @@ use tiebeam_replica::raft_log::{RaftLogError, RaftLogWriter};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
-    EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch, RaftNode, RaftNodeInput,
+    LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch, RaftNode, RaftNodeInput,
     RaftNodeOutput, RaftNodeSettings, RaftRoleTermAndLeader, Role,
 };
 
@@ -433,7 +433,7 @@ impl Process {
         shown: &mut BatchOutput,
     ) -> Result<ApplyResult, Halt> {
         let skipped = self.identity.plant == Some(InjectedBug::RestartWithoutReplay);
-        if skipped && entry.index <= self.replay_to && entry.kind != EntryKind::Conf {
+        if skipped && entry.index <= self.replay_to && entry.kind != RaftLogEntryKind::Conf {
             (self.state.applied, self.state.term) = (entry.index, entry.term);
             return Ok(ApplyResult::Done);
         }

@@ -21,7 +21,7 @@ use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
 };
-use tiebeam_executor::node_command_steps::{
+use tiebeam_executor::node_command_next_step::{
     self, CommandGiveUpReason, CommandProposalRetryDecision,
 };
 use tiebeam_executor::scheduler::{
@@ -360,7 +360,7 @@ impl Simulation {
     ) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let next = node_command_steps::decide_after_intent_proposal(
+        let next = node_command_next_step::decide_after_intent_proposal(
             &process.applied_state,
             sequence,
             proposal_outcome(response),

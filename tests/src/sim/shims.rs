@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{
-    CommandExitDetails, CommandOutcomeKind, CommandResultAndOutput, CommandState,
+    CommandExitDetails, CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState,
 };
 use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
-use tiebeam_replica::io_traits::{Disk, DiskError, OpenMode};
+use tiebeam_replica::io_traits::{Disk, DiskError, RaftFileOpenMode};
 
 /// The folder of the journals.
 const FOLDER: &str = "journal";
@@ -75,8 +75,8 @@ pub(super) fn read(disk: &MemDisk, name: &CommandId) -> ParsedJournal {
 fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> {
     disk.create_folder(FOLDER)?;
     let (_, intact) = ParsedJournal::parse(&disk.file_content(path).unwrap_or_default());
-    let file = match disk.open(path, OpenMode::Write) {
-        Err(DiskError::NotFound { .. }) => disk.open(path, OpenMode::Create)?,
+    let file = match disk.open(path, RaftFileOpenMode::Write) {
+        Err(DiskError::NotFound { .. }) => disk.open(path, RaftFileOpenMode::Create)?,
         opened => opened?,
     };
     disk.set_len(file, intact)?;
@@ -119,21 +119,27 @@ impl Simulation {
         &mut self,
         at: usize,
         name: &CommandId,
-    ) -> Result<Result<CommandState, String>, Halt> {
+    ) -> Result<Result<NodeCommandProcessState, String>, Halt> {
         let machine = &self.machines[at];
         let summary = read(&machine.disk, name);
         let state = match summary.status(|boot| machine.programs.shims.runs(name, *boot)) {
-            CommandJournalStatus::NotStarted => CommandState::NotStarted,
-            CommandJournalStatus::Starting => CommandState::Starting,
-            CommandJournalStatus::Running => CommandState::Running,
-            CommandJournalStatus::Ended(end) => CommandState::Ended(Box::new(command_end(end))),
-            CommandJournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
-            CommandJournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
+            CommandJournalStatus::NotStarted => NodeCommandProcessState::NotStarted,
+            CommandJournalStatus::Starting => NodeCommandProcessState::Starting,
+            CommandJournalStatus::Running => NodeCommandProcessState::Running,
+            CommandJournalStatus::Ended(end) => {
+                NodeCommandProcessState::Ended(Box::new(command_end(end)))
+            }
+            CommandJournalStatus::Unknown(evidence) => {
+                NodeCommandProcessState::Unknown { evidence }
+            }
+            CommandJournalStatus::Refused(why) => {
+                NodeCommandProcessState::Refused { why: why.to_owned() }
+            }
             CommandJournalStatus::Vanished => {
                 let evidence = "the node was started again while the command ran".to_owned();
                 let line = Line::Lost { evidence: evidence.clone(), at_us: 0 };
                 let noted = self.append(at, name, &line)?;
-                return Ok(noted.map(|()| CommandState::Unknown { evidence }));
+                return Ok(noted.map(|()| NodeCommandProcessState::Unknown { evidence }));
             }
         };
         Ok(Ok(state))

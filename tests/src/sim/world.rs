@@ -13,11 +13,13 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
 use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
-use tiebeam_executor::node_command_steps::{
-    self, CommandGiveUpReason, CommandNodeLiveness, NextCommandStep,
+use tiebeam_executor::node_command_next_step::{
+    self, CommandGiveUpReason, CommandNodeLiveness, NextJobNodeCommandStep,
 };
 use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{ClusterAccess, HistoryAccess, JobClock, SecretsAccess};
+use tiebeam_jobs::environment_traits::{
+    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock,
+};
 use tiebeam_jobs::environment_traits::{CommandRequest, DerivedSecretHashAndNonce, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
@@ -160,7 +162,7 @@ impl stub::StubJobEnvironment for SimWorld {
         self
     }
 
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 
@@ -192,21 +194,23 @@ impl stub::StubJobEnvironment for SimWorld {
         let wants = |wanted| {
             self.wanted.lock().unwrap_or_else(PoisonError::into_inner).push(wanted);
         };
-        match node_command_steps::next_command_action(
+        match node_command_next_step::next_command_action(
             &self.newest,
             command,
             &digest,
             live.given_up,
             node,
         ) {
-            NextCommandStep::Ended(record) => Box::pin(async { Ok(*record) }),
-            NextCommandStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
-            NextCommandStep::Await | NextCommandStep::AwaitNode => Box::pin(std::future::pending()),
-            NextCommandStep::GiveUpNode(key) => {
+            NextJobNodeCommandStep::Ended(record) => Box::pin(async { Ok(*record) }),
+            NextJobNodeCommandStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
+            NextJobNodeCommandStep::Await | NextJobNodeCommandStep::AwaitNode => {
+                Box::pin(std::future::pending())
+            }
+            NextJobNodeCommandStep::GiveUpNode(key) => {
                 wants(RequiredEntry::Absence(request.key.clone(), key));
                 Box::pin(std::future::pending())
             }
-            NextCommandStep::ProposeIntent => {
+            NextJobNodeCommandStep::ProposeIntent => {
                 wants(RequiredEntry::Intent(request));
                 Box::pin(std::future::pending())
             }
@@ -218,7 +222,7 @@ impl stub::StubJobEnvironment for SimWorld {
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
-        node_command_steps::find_unrequested_logged_command(
+        node_command_next_step::find_unrequested_logged_command(
             &self.newest,
             self.live.as_ref()?.job.sequence,
             asked,
@@ -226,7 +230,7 @@ impl stub::StubJobEnvironment for SimWorld {
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
-        node_command_steps::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
+        node_command_next_step::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
     }
 }
 

@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 #[command(name = "bucket", verbatim_doc_comment)]
 pub struct BucketCommand {
     #[command(subcommand)]
-    below: BucketSubcommand,
+    below: FileBucketSubcommand,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
-enum BucketSubcommand {
+enum FileBucketSubcommand {
     /// Upload a file, and wait until every reachable node with enough disk space has a copy
     Put {
         /// The local file, or - for standard input
@@ -64,11 +64,11 @@ enum BucketSubcommand {
 impl RunnableSubcommand for BucketCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
-            BucketSubcommand::Put { from, to } => put(session, &from, &to)?,
-            BucketSubcommand::Get { from, to } => get(session, &from, &to)?,
-            BucketSubcommand::Ls { prefix: None } => list_buckets(session)?,
-            BucketSubcommand::Ls { prefix: Some(prefix) } => list_files(session, &prefix)?,
-            BucketSubcommand::Rm { paths, reason } => return delete(session, &paths, reason),
+            FileBucketSubcommand::Put { from, to } => put(session, &from, &to)?,
+            FileBucketSubcommand::Get { from, to } => get(session, &from, &to)?,
+            FileBucketSubcommand::Ls { prefix: None } => list_buckets(session)?,
+            FileBucketSubcommand::Ls { prefix: Some(prefix) } => list_files(session, &prefix)?,
+            FileBucketSubcommand::Rm { paths, reason } => return delete(session, &paths, reason),
         }
         Ok(CliExitStatus::Ok)
     }

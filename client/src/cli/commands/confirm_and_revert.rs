@@ -31,12 +31,12 @@ impl ConfirmOrRevertArgs {
 /// Keep a change that was made with --confirm-within
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "confirm")]
-pub struct ConfirmCommand {
+pub struct ConfirmPendingChangeCommand {
     #[command(flatten)]
     change: ConfirmOrRevertArgs,
 }
 
-impl RunnableSubcommand for ConfirmCommand {
+impl RunnableSubcommand for ConfirmPendingChangeCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let text = render_confirmed_job_id(&self.change.job, &session.screen);
         self.change.run("config_confirm", session)?;
@@ -53,12 +53,12 @@ pub fn render_confirmed_job_id(job: &str, screen: &OutputSettings) -> String {
 /// Take back a change that waits for its confirmation, and print the diff
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "revert")]
-pub struct RevertCommand {
+pub struct RevertUnconfirmedChangeCommand {
     #[command(flatten)]
     change: ConfirmOrRevertArgs,
 }
 
-impl RunnableSubcommand for RevertCommand {
+impl RunnableSubcommand for RevertUnconfirmedChangeCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let result = self.change.run("config_revert", session)?;
         session.print_result(&render_change_diff(&result, &session.screen))?;

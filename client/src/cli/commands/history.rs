@@ -24,7 +24,7 @@ const PAGE_SIZE: u64 = 200;
 ///   tiebeam history verify /var/lib/tiebeam/jobs
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "history", verbatim_doc_comment, args_conflicts_with_subcommands = true)]
-pub struct HistoryCommand {
+pub struct ListJobHistoryCommand {
     #[command(subcommand)]
     below: Option<HistorySubcommand>,
     #[command(flatten)]
@@ -79,7 +79,7 @@ struct HistoryFilterArgs {
     reads: bool,
 }
 
-impl RunnableSubcommand for HistoryCommand {
+impl RunnableSubcommand for ListJobHistoryCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         if let Some(HistorySubcommand::Verify(verify)) = self.below {
             return verify.run(session);

@@ -2,7 +2,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::raft_proposal::{PasswordRehashProposal, REVOKED_MAX, RevokeTokenProposal};
+use crate::raft_proposal::{PasswordRehashProposal, REVOKED_MAX, RevokeBearerTokenProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::record::AuditRecord;
@@ -22,7 +22,7 @@ impl State {
     pub(super) fn apply_revoke_token(
         &mut self,
         entry: &mut ApplyContext,
-        revoke: &RevokeTokenProposal,
+        revoke: &RevokeBearerTokenProposal,
     ) -> ApplyResult {
         // Wake the tasks that watch State, so that connections that were opened with this token
         // close immediately instead of at the next state change.

@@ -10,7 +10,7 @@
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config_path::{ConfigPath, path};
-use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError, Hash, sealed_secret_digest};
+use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode, Hash, sealed_secret_digest};
 use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
@@ -385,7 +385,7 @@ fn encrypted_secret_paths(config: &ConfigTree) -> Vec<ConfigPath> {
     found
 }
 
-fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigNode>, found: &mut Vec<ConfigPath>) {
+fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigTreeNode>, found: &mut Vec<ConfigPath>) {
     match node.as_map() {
         Some(map) => {
             map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))

@@ -7,7 +7,7 @@ use crate::clock_and_edit_notices::NodeClockSkewStatus;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
-use crate::device_permit::DevicePermitTable;
+use crate::device_permit::IssuedAccessPermits;
 use crate::feature_level;
 use crate::live_job::parse_job_id;
 use crate::membership::JoinToken;
@@ -28,7 +28,7 @@ pub(crate) struct StagedStateChanges {
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, NodeClockSkewStatus>,
-    pub permits: DevicePermitTable,
+    pub permits: IssuedAccessPermits,
     pub api_tokens: ApiTokens,
     pub accounts: CreatedAndDeletedUsers,
     /// The id of the job whose unconfirmed change is confirmed or reverted.

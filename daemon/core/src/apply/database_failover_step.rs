@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, SECTION,
+    DatabaseFailoverState, DatabaseFailoverStep, DatabaseFailoverStepProposal, SECTION,
 };
 use crate::feature_level;
 use crate::replicated_state::State;
@@ -16,9 +16,9 @@ impl State {
     pub(super) fn apply_database_failover_step(
         &mut self,
         entry: &mut ApplyContext,
-        proposal: &DatabaseStepProposal,
+        proposal: &DatabaseFailoverStepProposal,
     ) -> ApplyResult {
-        let DatabaseStepProposal { name, id, epoch, step } = proposal;
+        let DatabaseFailoverStepProposal { name, id, epoch, step } = proposal;
         let config = self.config.get_by_segments(&[SECTION, name]);
         let Some(config) = config.filter(|config| config.string_field("id") == Some(id)) else {
             return ApplyResult::Stale;
@@ -137,7 +137,12 @@ mod tests {
     }
 
     fn proposal(id: &str, epoch: u32, step: DatabaseFailoverStep) -> Body {
-        Body::Database(DatabaseStepProposal { name: "shop".into(), id: id.into(), epoch, step })
+        Body::Database(DatabaseFailoverStepProposal {
+            name: "shop".into(),
+            id: id.into(),
+            epoch,
+            step,
+        })
     }
 
     fn seeded() -> DatabaseFailoverStep {

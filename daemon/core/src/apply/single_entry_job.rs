@@ -4,7 +4,7 @@
 use super::ApplyContext;
 use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
-use crate::idempotency_keys::RequestIdLookup;
+use crate::idempotency_keys::IdempotencyKeyLookupResult;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
 use crate::raft_proposal::{JobReadsWritesAndOutput, JobSubmission, SingleEntryJobProposal};
 use crate::replicated_state::State;
@@ -84,14 +84,14 @@ impl State {
     pub(super) fn check_job_admission(&self, submission: &JobSubmission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
-                RequestIdLookup::New
+                IdempotencyKeyLookupResult::New
                     if self.requests.is_expired(&key.key, self.clock_us, self.wall) =>
                 {
                     return Some(ApplyResult::Refused(expired_request_id_error(&key.key)));
                 }
-                RequestIdLookup::New => {}
-                RequestIdLookup::Same(id) => return Some(ApplyResult::Existing { id }),
-                RequestIdLookup::Other => {
+                IdempotencyKeyLookupResult::New => {}
+                IdempotencyKeyLookupResult::Same(id) => return Some(ApplyResult::Existing { id }),
+                IdempotencyKeyLookupResult::Other => {
                     return Some(ApplyResult::Refused(reused_request_id_error(&key.key)));
                 }
             }

@@ -1,21 +1,21 @@
 //! Serializes a configuration for users, with each secret replaced by its digest.
 
-use super::{ConfigNode, sealed_secret_digest};
+use super::{ConfigTreeNode, sealed_secret_digest};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-/// Serializes a node like [`ConfigNode::to_redacted_value`], without building the intermediate
+/// Serializes a node like [`ConfigTreeNode::to_redacted_value`], without building the intermediate
 /// value.
-pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigNode);
+pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigTreeNode);
 
 impl Serialize for RedactedConfigNode<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            ConfigNode::Leaf(leaf) if sealed_secret_digest(&leaf.value).is_none() => {
+            ConfigTreeNode::Leaf(leaf) if sealed_secret_digest(&leaf.value).is_none() => {
                 leaf.value.serialize(out)
             }
-            ConfigNode::Leaf(leaf) => redact(&leaf.value).serialize(out),
-            ConfigNode::Map(map) => {
+            ConfigTreeNode::Leaf(leaf) => redact(&leaf.value).serialize(out),
+            ConfigTreeNode::Map(map) => {
                 out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedConfigNode(node))))
             }
         }

@@ -11,12 +11,12 @@ enum StoredConfigNode {
 }
 
 impl StoredConfigNode {
-    fn from_node(node: &ConfigNode) -> StoredConfigNode {
+    fn from_node(node: &ConfigTreeNode) -> StoredConfigNode {
         match node {
-            ConfigNode::Leaf(leaf) => {
+            ConfigTreeNode::Leaf(leaf) => {
                 StoredConfigNode::Leaf { v: leaf.value.clone(), r: leaf.revision }
             }
-            ConfigNode::Map(map) => StoredConfigNode::Map {
+            ConfigTreeNode::Map(map) => StoredConfigNode::Map {
                 m: map
                     .iter()
                     .map(|(n, c)| (n.to_string(), StoredConfigNode::from_node(c)))
@@ -26,10 +26,10 @@ impl StoredConfigNode {
         }
     }
 
-    fn into_node(self) -> ConfigNode {
+    fn into_node(self) -> ConfigTreeNode {
         match self {
-            StoredConfigNode::Leaf { v, r } => ConfigNode::Leaf(new_leaf(v, r)),
-            StoredConfigNode::Map { m, r } => ConfigNode::Map(ConfigMapNode::from_children(
+            StoredConfigNode::Leaf { v, r } => ConfigTreeNode::Leaf(new_leaf(v, r)),
+            StoredConfigNode::Map { m, r } => ConfigTreeNode::Map(ConfigMapNode::from_children(
                 m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
                 r,
             )),

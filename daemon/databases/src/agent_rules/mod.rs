@@ -10,7 +10,8 @@ mod standby;
 
 use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceSpec, PostgresInstanceStatus};
 use observations_and_actions::{
-    PostgresAgentAction, PostgresAgentObservation, ReplicationSettings, SynchronousStandbyNames,
+    PostgresAgentAction, PostgresAgentObservation, PostgresReplicationSettings,
+    SynchronousStandbyNames,
 };
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::WalPosition;
@@ -355,7 +356,7 @@ impl PostgresAgentStateMachine {
 
     fn start(
         &mut self,
-        settings: ReplicationSettings,
+        settings: PostgresReplicationSettings,
         seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         if seen.now_ms < self.retry_at_ms {

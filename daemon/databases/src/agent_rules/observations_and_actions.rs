@@ -31,7 +31,7 @@ pub enum SynchronousStandbyNames {
 /// The PostgreSQL settings that change with the instance's role. The default is a standby that is
 /// connected to nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicationSettings {
+pub struct PostgresReplicationSettings {
     pub upstream: Option<ReplicationUpstream>,
     pub synchronous: SynchronousStandbyNames,
     /// Whether `default_transaction_read_only` is off.
@@ -114,7 +114,7 @@ pub struct PostgresAgentObservation {
     pub has_seed_directory: bool,
     pub server: PostgresServerState,
     /// The settings that were written last.
-    pub settings: ReplicationSettings,
+    pub settings: PostgresReplicationSettings,
     pub checkpoint: Option<RequestedPostgresCheckpoint>,
     pub ready_primary: Option<PrimaryReadinessCheckResult>,
     pub has_disk_failed: bool,
@@ -145,12 +145,12 @@ pub enum PostgresAgentAction {
     /// separate directory.
     InstallSeed,
     /// Starts the server as a standby.
-    Start(ReplicationSettings),
+    Start(PostgresReplicationSettings),
     /// Stops the server after a checkpoint.
     StopFast,
     StopImmediately,
     /// Writes the settings, and makes the server load them.
-    Configure(ReplicationSettings),
+    Configure(PostgresReplicationSettings),
     StopWalReceiver,
     /// Stops the server, and removes the files of timelines above this one.
     RemoveTimelinesAbove(u32),

@@ -1,7 +1,7 @@
 //! The agent's rules for the winner of an election: promote, confirm the standbys, take writes.
 
 use super::observations_and_actions::{
-    PostgresAgentAction, PostgresAgentObservation, PostgresPollResult, ReplicationSettings,
+    PostgresAgentAction, PostgresAgentObservation, PostgresPollResult, PostgresReplicationSettings,
     RequestedPostgresCheckpoint, SynchronousStandbyNames,
 };
 use super::{FREE_BYTES_MIN, PostgresAgentStateMachine};
@@ -38,7 +38,7 @@ impl PostgresAgentStateMachine {
             }
             // Limits such as `max_connections` can be lowered only by a restart as the primary.
             // Restart now, while the server is still read-only and serves no clients.
-            let is_unconfigured = seen.settings == ReplicationSettings::default();
+            let is_unconfigured = seen.settings == PostgresReplicationSettings::default();
             if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
                 return Some(PostgresAgentAction::RestartWithLowerLimits);
             }
@@ -78,7 +78,7 @@ impl PostgresAgentStateMachine {
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
         let has_room = seen.free_bytes.is_none_or(|free| free >= FREE_BYTES_MIN);
-        let settings = ReplicationSettings {
+        let settings = PostgresReplicationSettings {
             upstream: None,
             synchronous: synchronous_standby_names(spec),
             is_open: state.writable && has_room,

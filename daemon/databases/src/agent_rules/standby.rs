@@ -2,8 +2,9 @@
 
 use super::PostgresAgentStateMachine;
 use super::observations_and_actions::{
-    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
-    PrimaryReadinessCheckResult, ReplicationSettings, ReplicationUpstream,
+    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation,
+    PostgresReplicationSettings, PostgresServerState, PrimaryReadinessCheckResult,
+    ReplicationUpstream,
 };
 use crate::agent_protocol::PostgresInstanceSpec;
 use tiebeam_core::database_failover::{FailoverElectionQuorum, WalPosition};
@@ -21,8 +22,11 @@ const FRESH_COPY_STALL_TIMEOUT_MS: u64 = 600_000;
 /// two intervals.
 const PRIMARY_CHECK_EVERY_MS: u64 = 2_000;
 
-fn standby_settings(upstream: ReplicationUpstream) -> ReplicationSettings {
-    ReplicationSettings { upstream: Some(upstream), ..ReplicationSettings::default() }
+fn standby_settings(upstream: ReplicationUpstream) -> PostgresReplicationSettings {
+    PostgresReplicationSettings {
+        upstream: Some(upstream),
+        ..PostgresReplicationSettings::default()
+    }
 }
 
 impl PostgresAgentStateMachine {
@@ -34,7 +38,7 @@ impl PostgresAgentStateMachine {
         seen: &PostgresAgentObservation,
     ) -> Result<WalPosition, Option<PostgresAgentAction>> {
         let idle_since = self.idle_since.take();
-        let detached = ReplicationSettings::default();
+        let detached = PostgresReplicationSettings::default();
         if seen.is_stopped() {
             return Err(self.start(detached, seen));
         }

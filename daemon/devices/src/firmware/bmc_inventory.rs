@@ -3,7 +3,7 @@
 
 use super::bmc_task::BmcTask;
 use super::image::{FirmwareComponentKind, matches_any_pattern};
-use super::vendor_profiles::VendorProfile;
+use super::vendor_profiles::BmcVendorProfile;
 use crate::check_result::sanitized_string;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -127,7 +127,7 @@ impl FirmwareInventoryItem {
     /// Builds the firmware components of one Redfish system from a BMC's inventory resources. `own`
     /// is that system's path. Components that belong only to other `systems` are omitted.
     pub fn from_resources(
-        profile: &dyn VendorProfile,
+        profile: &dyn BmcVendorProfile,
         resources: &[(String, Value)],
         own: &str,
         systems: &[String],

@@ -112,7 +112,7 @@ impl<'a> FirmwareImageSelector<'a> {
         self,
         (name, image): NamedImage<'_>,
         request: &FirmwareSelectionOptions,
-    ) -> Option<(ImageExclusionRule, String)> {
+    ) -> Option<(FirmwareImageExclusionReason, String)> {
         let to = request.to.as_deref();
         let tag = request.tag.as_deref().unwrap_or(DEFAULT_TAG);
         let is_named = to == Some(name);
@@ -121,7 +121,7 @@ impl<'a> FirmwareImageSelector<'a> {
         };
         if let Some(rule) = image.fits.find_mismatch(self.system, self.item).filter(counts) {
             return Some((
-                ImageExclusionRule::Fit(rule),
+                FirmwareImageExclusionReason::Fit(rule),
                 image.fits.describe_mismatch(rule, &self.system.is, self.item),
             ));
         }
@@ -133,17 +133,20 @@ impl<'a> FirmwareImageSelector<'a> {
         let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
         if let Some(to) = version.filter(is_other) {
             return Some((
-                ImageExclusionRule::Version,
+                FirmwareImageExclusionReason::Version,
                 format!("has the version {}, not {to}", image.version),
             ));
         }
         if !is_named && !image.effective_tags().any(|own| own == tag) {
-            return Some((ImageExclusionRule::Tag, format!("lacks the tag {tag}")));
+            return Some((FirmwareImageExclusionReason::Tag, format!("lacks the tag {tag}")));
         }
         let from =
             image.needs.from.as_ref().filter(|_| !image.matches_version(&self.item.version))?;
         (self.running_version_key() < FirmwareVersionSortKey::parse(from)).then(|| {
-            (ImageExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
+            (
+                FirmwareImageExclusionReason::MinimumVersion,
+                format!("needs {from} to run first (needs.from)"),
+            )
         })
     }
 
@@ -185,7 +188,7 @@ impl<'a> FirmwareImageSelector<'a> {
         let wants_oldest = request.to.as_deref() == Some("oldest");
         let best = if wants_oldest { fitting.first() } else { fitting.last() };
         match (best, objections.into_iter().max()) {
-            (Some(best), Some((ImageExclusionRule::MinimumVersion, order, why)))
+            (Some(best), Some((FirmwareImageExclusionReason::MinimumVersion, order, why)))
                 if !wants_oldest && order > best.1.version_key() =>
             {
                 Ok((*best, Some(format!("then plan again: {why}"))))
@@ -193,7 +196,7 @@ impl<'a> FirmwareImageSelector<'a> {
             (Some(best), _) => Ok((*best, None)),
             (None, Some((rule, _, why)))
                 if named.is_some()
-                    || rule > ImageExclusionRule::Fit(FirmwareMismatchReason::Target) =>
+                    || rule > FirmwareImageExclusionReason::Fit(FirmwareMismatchReason::Target) =>
             {
                 Err(format!("nearest: {why}"))
             }
@@ -240,7 +243,7 @@ impl<'a> FirmwareImageSelector<'a> {
 /// The rule that excludes an image from selection. The later the variant, the closer the image came
 /// to being selected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ImageExclusionRule {
+enum FirmwareImageExclusionReason {
     Fit(FirmwareMismatchReason),
     Version,
     Tag,

@@ -30,14 +30,14 @@ pub enum FirmwareImageStoreRequest {
     Locate(ValidatedNetworkAddress),
     /// Returns the current [`ImageDownloadCompleteness`] of an attempt to transfer an image to a
     /// BMC.
-    Count(ImageTransferId),
+    Count(FirmwareTransferAttemptId),
     /// Ends an attempt to transfer an image to a BMC, and returns its final transfer state.
-    Close(ImageTransferId),
+    Close(FirmwareTransferAttemptId),
 }
 
 /// Identifies one attempt of a job to transfer an image to a BMC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImageTransferId {
+pub struct FirmwareTransferAttemptId {
     /// The job's sequence number.
     pub job: u64,
     /// The attempt's number, starting at 1.
@@ -69,7 +69,7 @@ pub struct FirmwareDownloadUrlParts {
     pub file: FirmwareFileNameSizeHash,
 }
 
-impl ImageTransferId {
+impl FirmwareTransferAttemptId {
     /// The key under which the job records this attempt's [`FirmwareDownloadUrlParts`].
     pub fn download_url_memo_key(self) -> String {
         format!("offer-{}", self.nth)
@@ -92,11 +92,11 @@ impl ImageTransferId {
     }
 
     /// Parses the path of a download URL into the attempt and the authentication code.
-    pub fn parse_download_path(path: &str) -> Option<(ImageTransferId, &str)> {
+    pub fn parse_download_path(path: &str) -> Option<(FirmwareTransferAttemptId, &str)> {
         let ["", "i", job, nth, code, _] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
         };
-        Some((ImageTransferId { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
+        Some((FirmwareTransferAttemptId { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
     }
 }
 

@@ -9,11 +9,11 @@ mod post_routes;
 mod response_rendering;
 mod routes;
 
-use super::http_connection::HttpConnection;
+use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
 use super::request_credentials::{
-    CredentialExtractionResult, basic_challenge_response, extract_credentials,
+    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
 use super::request_metadata::request_facts;
 use super::request_router::authenticate;
@@ -23,7 +23,7 @@ use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use routes::{ApiRouteAction, ParsedApiQueryString, Route};
+use routes::{ApiRouteAction, ApiV1Route, ParsedApiQueryString};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
@@ -67,7 +67,7 @@ pub fn is_api_path(path: &str) -> bool {
 /// The value of the `Allow` header for a path. An unknown path allows all methods, so that every
 /// method gets a 404.
 pub fn allowed_methods(path: &str) -> &'static str {
-    Route::find(path)
+    ApiV1Route::find(path)
         .map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.allowed_methods())
 }
 
@@ -84,7 +84,7 @@ pub fn is_browser_navigation(parts: &Parts) -> bool {
 }
 
 /// Handles a request to the API.
-pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
+pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) -> HttpResponse {
     if parts.method == Method::OPTIONS {
         let methods = allowed_methods(parts.uri.path());
         let mut answer = origin_check::cors_preflight_response(methods);
@@ -92,7 +92,7 @@ pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpR
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let CredentialExtractionResult::Login(credentials) =
+    let HttpCredentialParseResult::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(parts);
@@ -123,7 +123,7 @@ async fn serve_route(
     parts: &Parts,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
-    let (route, name) = Route::find(parts.uri.path())?;
+    let (route, name) = ApiV1Route::find(parts.uri.path())?;
     post_routes::reject_post_body(parts)?;
     route.validate_query(query)?;
     let status = |devices: &str, checks: &str| {

@@ -1,7 +1,7 @@
 //! The OpenAPI document of the routes.
 
 use super::PREFIX;
-use super::routes::{ApiRouteAction, ROUTES, Route};
+use super::routes::{ApiRouteAction, ApiV1Route, ROUTES};
 use serde_json::{Map, Value, json};
 use tiebeam_proto::limits::{
     PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX,
@@ -35,7 +35,7 @@ pub fn build_openapi_document() -> Value {
     })
 }
 
-fn route_operations(route: &Route) -> Value {
+fn route_operations(route: &ApiV1Route) -> Value {
     match route.source {
         ApiRouteAction::Start(_) => json!({"post": operation_object(route, "201")}),
         ApiRouteAction::Job => {
@@ -48,7 +48,7 @@ fn route_operations(route: &Route) -> Value {
     }
 }
 
-fn operation_object(route: &Route, success: &str) -> Value {
+fn operation_object(route: &ApiV1Route, success: &str) -> Value {
     let in_path = route.path.split_once('{').map(|(_, name)| {
         let name = name.trim_end_matches('}');
         json!({"name": name, "in": "path", "required": true, "schema": param_schema(name)})
@@ -76,7 +76,7 @@ fn operation_object(route: &Route, success: &str) -> Value {
 
 /// The JSON Schema of a route's query parameter. The parameter `h` is a single device name on the
 /// route `/advice`, and accepts device selectors on all other routes.
-fn query_param_schema(route: &Route, name: &str) -> Value {
+fn query_param_schema(route: &ApiV1Route, name: &str) -> Value {
     param_schema(if route.path == "/advice" && name == "h" { "tc_worker_id" } else { name })
 }
 

@@ -5,7 +5,7 @@
 //! forbids scripts.
 
 use super::PREFIX;
-use super::routes::{ParsedApiQueryString, ResponseFormat, Route};
+use super::routes::{ApiV1Route, ParsedApiQueryString, ResponseFormat};
 use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
@@ -19,7 +19,7 @@ const STYLE: &str = include_str!("page.css");
 
 /// Renders a `{columns, rows}` table as a response.
 pub fn table_response(
-    route: &Route,
+    route: &ApiV1Route,
     table: &Value,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, RpcError> {
@@ -50,7 +50,11 @@ pub fn table_response(
 }
 
 /// Renders a single value as a response.
-pub fn object_response(route: &Route, value: &Value, query: &ParsedApiQueryString) -> HttpResponse {
+pub fn object_response(
+    route: &ApiV1Route,
+    value: &Value,
+    query: &ParsedApiQueryString,
+) -> HttpResponse {
     let yaml = || tiebeam_proto::jobfile::yaml(value);
     match query.format {
         ResponseFormat::Json => http_response::json(StatusCode::OK, value),

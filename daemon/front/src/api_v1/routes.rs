@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tiebeam_proto::RpcError;
 
 /// A route of `/api/v1`.
-pub struct Route {
+pub struct ApiV1Route {
     /// The path below the prefix; a `{name}` at its end takes the rest of a request's path.
     pub path: &'static str,
     /// The title of the route's HTML page.
@@ -34,8 +34,8 @@ pub enum ApiRouteAction {
     OpenApi,
 }
 
-const fn route(path: &'static str, summary: &'static str, source: ApiRouteAction) -> Route {
-    Route { path, summary, source }
+const fn route(path: &'static str, summary: &'static str, source: ApiRouteAction) -> ApiV1Route {
+    ApiV1Route { path, summary, source }
 }
 
 const fn device_status_route_action(checks: &'static str) -> ApiRouteAction {
@@ -43,7 +43,7 @@ const fn device_status_route_action(checks: &'static str) -> ApiRouteAction {
 }
 
 /// All routes. The first route also handles a request for `/api/v1` itself.
-pub static ROUTES: [Route; 16] = [
+pub static ROUTES: [ApiV1Route; 16] = [
     route("/status", "Devices", device_status_route_action("")),
     route("/status/cmd/uptime", "One check", device_status_route_action("uptime")),
     route("/status/cmd/df", "Free space in GiB", device_status_route_action("df")),
@@ -89,8 +89,8 @@ const TASKS: &str =
 const POST_PARAMETERS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
-/// The optional query parameters. The order matters, because `Route::optional_params` gives each
-/// route a prefix of this list.
+/// The optional query parameters. The order matters, because `ApiV1Route::optional_params` gives
+/// each route a prefix of this list.
 const PARAMETERS: [(&str, &str); 9] = [
     ("format", "json, text or html; wins over Accept"),
     ("sort", "a column; descending behind a `-`"),
@@ -103,15 +103,15 @@ const PARAMETERS: [(&str, &str); 9] = [
     ("g", "short for groups"),
 ];
 
-impl Route {
+impl ApiV1Route {
     /// Finds the route for a path, and the value of its placeholder.
-    pub fn find(path: &str) -> Result<(&'static Route, String), RpcError> {
+    pub fn find(path: &str) -> Result<(&'static ApiV1Route, String), RpcError> {
         let path = path
             .strip_prefix(PREFIX)
             .or(path.strip_prefix(V2_PREFIX))
             .unwrap_or(path)
             .trim_end_matches('/');
-        let rest = |route: &Route| match route.path.split_once('{') {
+        let rest = |route: &ApiV1Route| match route.path.split_once('{') {
             Some((fixed, _)) => path.strip_prefix(fixed).filter(|rest| !rest.is_empty()),
             None => (route.path == path || path.is_empty()).then_some(""),
         };

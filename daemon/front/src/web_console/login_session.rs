@@ -2,10 +2,10 @@
 //! secret key in a header. Only the console's own pages have that key, so a page from another
 //! origin cannot use the session.
 
-use crate::http_connection::HttpConnection;
+use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::{self, HttpResponse};
 use crate::request_body;
-use crate::request_credentials::CredentialExtractionResult;
+use crate::request_credentials::HttpCredentialParseResult;
 use crate::request_metadata::request_facts;
 use crate::request_router::authenticate;
 use crate::rpc_dispatch::RequestContext;
@@ -56,10 +56,10 @@ fn session_token_from_cookie(
 pub fn extract_session_credentials(
     headers: &HeaderMap,
     service: &dyn DaemonApiService,
-) -> CredentialExtractionResult {
+) -> HttpCredentialParseResult {
     let both = session_token_from_cookie(headers, service).zip(session_key_from_header(headers));
-    both.map_or(CredentialExtractionResult::Malformed, |(token, key)| {
-        CredentialExtractionResult::Login(RequestCredentials::Session { token, key })
+    both.map_or(HttpCredentialParseResult::Malformed, |(token, key)| {
+        HttpCredentialParseResult::Login(RequestCredentials::Session { token, key })
     })
 }
 
@@ -77,7 +77,7 @@ fn with_session_cookie(
 
 /// Opens, renews or ends a session.
 pub async fn handle_session(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &mut Parts,
     body: &mut Incoming,
 ) -> HttpResponse {
@@ -122,7 +122,7 @@ pub async fn handle_session(
 }
 
 async fn end_session(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     parts: &Parts,
     token: Zeroizing<String>,
     key: Zeroizing<String>,

@@ -9,7 +9,7 @@ mod static_files;
 pub(crate) use login_session::extract_session_credentials;
 pub use static_files::FOLDER_VARIABLE;
 
-use super::http_connection::HttpConnection;
+use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::request_router::discard_body_and_respond;
 use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
@@ -51,7 +51,7 @@ pub(crate) fn is_browser_get_of_root_path(parts: &Parts) -> bool {
 
 /// Handles all console requests except RPC calls.
 pub(crate) async fn handle_request(
-    connection: &HttpConnection,
+    connection: &AcceptedHttpConnection,
     mut parts: Parts,
     mut body: Incoming,
 ) -> HttpResponse {
@@ -73,7 +73,7 @@ pub(crate) async fn handle_request(
     discard_body_and_respond(&parts, body, answer).await
 }
 
-async fn serve_download(connection: &HttpConnection, code: &str) -> HttpResponse {
+async fn serve_download(connection: &AcceptedHttpConnection, code: &str) -> HttpResponse {
     match connection.shared.service.download_command_output(code.to_owned()).await {
         Ok(bytes) => {
             let mut answer =

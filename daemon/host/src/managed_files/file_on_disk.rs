@@ -32,13 +32,13 @@ impl FileHashAndPermissions {
     }
 }
 
-pub(super) struct FileOnDisk {
+pub(super) struct ExistingTemplateTargetFile {
     pub content: Vec<u8>,
     pub facts: FileHashAndPermissions,
 }
 
 /// Returns `None` if there is no such file.
-pub(super) fn read_file(path: &Path) -> io::Result<Option<FileOnDisk>> {
+pub(super) fn read_file(path: &Path) -> io::Result<Option<ExistingTemplateTargetFile>> {
     let flags = nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK;
     let unusable = || io::Error::other("it is a link, no plain file, or larger than 64 MiB");
     let mut file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
@@ -54,7 +54,7 @@ pub(super) fn read_file(path: &Path) -> io::Result<Option<FileOnDisk>> {
     file.read_to_end(&mut content)?;
     let facts =
         FileHashAndPermissions::new(&content, found.uid(), found.gid(), found.mode() & 0o7777);
-    Ok(Some(FileOnDisk { content, facts }))
+    Ok(Some(ExistingTemplateTargetFile { content, facts }))
 }
 
 /// The temporary path at which a file's new version is written. The name starts with a dot and has

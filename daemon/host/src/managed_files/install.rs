@@ -5,9 +5,11 @@
 //! restored.
 
 use super::TemplateRenderHelperInput;
-use super::file_on_disk::{self, FileOnDisk, rename_staged_file, stage_file, staged_path};
+use super::file_on_disk::{
+    self, ExistingTemplateTargetFile, rename_staged_file, stage_file, staged_path,
+};
 use super::install_record::{
-    LockedTemplateFolder, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
+    LockedTemplateInstallRecordDir, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
 };
 use super::render::{READABLE_BY_OTHERS, RenderedFile};
 use super::service_commands::TemplateHookCommand;
@@ -21,7 +23,7 @@ const DIFF_CHARS_MAX: usize = 12_000;
 
 pub(super) struct ManagedFileInstaller<'a> {
     request: &'a TemplateRenderHelperInput,
-    folder: LockedTemplateFolder,
+    folder: LockedTemplateInstallRecordDir,
     record: TemplateInstallRecord,
     /// Whether the service may have read files that this installation wrote.
     has_reloaded: bool,
@@ -35,13 +37,13 @@ fn expected_file_versions(files: &[RenderedFile]) -> OwnVersions {
     files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
 }
 
-fn is_up_to_date(file: &RenderedFile, old: Option<&FileOnDisk>) -> bool {
+fn is_up_to_date(file: &RenderedFile, old: Option<&ExistingTemplateTargetFile>) -> bool {
     old.is_some_and(|old| old.facts == file.facts)
 }
 
 /// Describes the change of one file as a unified diff. The diff is omitted unless both versions are
 /// world-readable, because any other file may contain a secret.
-fn describe_change(file: &RenderedFile, old: Option<&FileOnDisk>) -> String {
+fn describe_change(file: &RenderedFile, old: Option<&ExistingTemplateTargetFile>) -> String {
     let path = file.path.to_string_lossy();
     let mut versions = old.map(|old| &old.facts).into_iter().chain([&file.facts]);
     if versions.any(|facts| facts.mode & READABLE_BY_OTHERS == 0) {
@@ -65,7 +67,7 @@ fn run_optional_hook_command(
 impl<'a> ManagedFileInstaller<'a> {
     pub fn new(
         request: &'a TemplateRenderHelperInput,
-        folder: LockedTemplateFolder,
+        folder: LockedTemplateInstallRecordDir,
     ) -> Result<ManagedFileInstaller<'a>, String> {
         let record = folder.read().map_err(prefix_error_with_path(&request.record_folder))?;
         Ok(ManagedFileInstaller { request, folder, has_reloaded: record.is_reload_due, record })
@@ -80,7 +82,7 @@ impl<'a> ManagedFileInstaller<'a> {
     fn overwrite_refusal_reason(
         &self,
         file: &RenderedFile,
-        old: Option<&FileOnDisk>,
+        old: Option<&ExistingTemplateTargetFile>,
     ) -> Option<&'static str> {
         match self.record.own.get(&file.path) {
             _ if is_up_to_date(file, old) => None,
@@ -91,7 +93,10 @@ impl<'a> ManagedFileInstaller<'a> {
         }
     }
 
-    fn read_old_files(&self, files: &[RenderedFile]) -> Result<Vec<Option<FileOnDisk>>, String> {
+    fn read_old_files(
+        &self,
+        files: &[RenderedFile],
+    ) -> Result<Vec<Option<ExistingTemplateTargetFile>>, String> {
         let read = |file: &RenderedFile| {
             let old =
                 file_on_disk::read_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
@@ -109,7 +114,7 @@ impl<'a> ManagedFileInstaller<'a> {
     fn build_change_report(
         &self,
         files: &[RenderedFile],
-        olds: &[Option<FileOnDisk>],
+        olds: &[Option<ExistingTemplateTargetFile>],
     ) -> TemplateRolloutStepResult {
         let mut changed = files
             .iter()
@@ -135,7 +140,11 @@ impl<'a> ManagedFileInstaller<'a> {
         Ok(self.build_change_report(files, &self.read_old_files(files)?))
     }
 
-    fn back_up_overwritten_file(&self, path: &Path, old: &FileOnDisk) -> io::Result<()> {
+    fn back_up_overwritten_file(
+        &self,
+        path: &Path,
+        old: &ExistingTemplateTargetFile,
+    ) -> io::Result<()> {
         let folder = &self.request.replaced_folder;
         let name = format!("{}{}", self.request.job, path.to_string_lossy().replace('/', "-"));
         let name = &name[..name.floor_char_boundary(200)];
@@ -149,7 +158,7 @@ impl<'a> ManagedFileInstaller<'a> {
     fn record_undo_state(
         &mut self,
         files: &[RenderedFile],
-        olds: &[Option<FileOnDisk>],
+        olds: &[Option<ExistingTemplateTargetFile>],
     ) -> Result<(), String> {
         let job = self.request.job.clone();
         let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
@@ -252,7 +261,7 @@ impl<'a> ManagedFileInstaller<'a> {
         let Some(undo) = self.record.undo.clone() else { return Ok(()) };
         for (path, old) in &undo.files {
             let found = file_on_disk::read_file(path).ok();
-            let is_own = |file: &&FileOnDisk| {
+            let is_own = |file: &&ExistingTemplateTargetFile| {
                 self.record.own.get(path).is_some_and(|own| own.contains(&Some(file.facts.clone())))
             };
             if let Some(edited) = found.iter().flatten().find(|file| !is_own(file)) {

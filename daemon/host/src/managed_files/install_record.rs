@@ -39,26 +39,26 @@ pub(super) struct TemplateUndoRecord {
 
 /// The folder with a template's record and previous file contents, exclusively locked until this
 /// value is dropped.
-pub struct LockedTemplateFolder {
+pub struct LockedTemplateInstallRecordDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl LockedTemplateFolder {
-    pub(super) fn lock(path: &Path) -> io::Result<LockedTemplateFolder> {
+impl LockedTemplateInstallRecordDir {
+    pub(super) fn lock(path: &Path) -> io::Result<LockedTemplateInstallRecordDir> {
         for folder in path.parent().into_iter().chain([path]) {
             ensure_dir(folder, 0o700).map_err(|error| error.source)?;
         }
         let lock = File::open(path)?;
         lock.lock()?;
-        Ok(LockedTemplateFolder { path: path.to_owned(), _lock: lock })
+        Ok(LockedTemplateInstallRecordDir { path: path.to_owned(), _lock: lock })
     }
 
     /// Locks the folder without waiting. Returns `None` if it does not exist, or if a rollout step
     /// holds the lock.
-    pub fn try_lock(path: &Path) -> Option<LockedTemplateFolder> {
+    pub fn try_lock(path: &Path) -> Option<LockedTemplateInstallRecordDir> {
         let lock = File::open(path).ok().filter(|lock| lock.try_lock().is_ok())?;
-        Some(LockedTemplateFolder { path: path.to_owned(), _lock: lock })
+        Some(LockedTemplateInstallRecordDir { path: path.to_owned(), _lock: lock })
     }
 
     pub(super) fn read(&self) -> io::Result<TemplateInstallRecord> {

@@ -11,7 +11,7 @@ pub mod install_record;
 mod render;
 mod service_commands;
 
-use install_record::LockedTemplateFolder;
+use install_record::LockedTemplateInstallRecordDir;
 use nix::sys::resource::{Resource, setrlimit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
-pub use service_commands::{PeerReachabilityRequirement, TemplateHookCommand};
+pub use service_commands::{PostInstallVoterReachabilityCheck, TemplateHookCommand};
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
@@ -49,7 +49,7 @@ pub struct TemplateRenderHelperInput {
     pub check: Option<TemplateHookCommand>,
     pub reload: Option<TemplateHookCommand>,
     pub verify: Option<TemplateHookCommand>,
-    pub peers: PeerReachabilityRequirement,
+    pub peers: PostInstallVoterReachabilityCheck,
     pub record_folder: PathBuf,
     /// The folder for copies of the files that `force` overwrites.
     pub replaced_folder: PathBuf,
@@ -57,7 +57,7 @@ pub struct TemplateRenderHelperInput {
 }
 
 fn run_step(request: &TemplateRenderHelperInput) -> Result<TemplateRolloutStepResult, String> {
-    let folder = LockedTemplateFolder::lock(&request.record_folder)
+    let folder = LockedTemplateInstallRecordDir::lock(&request.record_folder)
         .map_err(|error| format!("the node's record: {error}"))?;
     let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
     match request.step {

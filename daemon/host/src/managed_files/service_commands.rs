@@ -72,7 +72,7 @@ impl TemplateHookCommand {
 /// The addresses of the other voters, and the number of them that this node must reach after an
 /// installation. A voter needs enough to form a majority, and a learner needs one.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct PeerReachabilityRequirement {
+pub struct PostInstallVoterReachabilityCheck {
     pub addresses: Vec<String>,
     pub needed: usize,
 }
@@ -82,7 +82,7 @@ fn accepts_connection(address: &str) -> bool {
     found.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok())
 }
 
-impl PeerReachabilityRequirement {
+impl PostInstallVoterReachabilityCheck {
     /// Fails unless enough voters accept a TCP connection in time. The check opens new connections,
     /// because a faulty firewall rule usually still lets established ones pass.
     pub(super) fn check(&self) -> Result<(), String> {

@@ -29,7 +29,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
     };
     assert_eq!(found, [expected]);
     runtime().block_on(async {
-        assert_eq!(host.status(JOB, "long").await.unwrap(), CommandState::Running);
+        assert_eq!(host.status(JOB, "long").await.unwrap(), NodeCommandProcessState::Running);
         host.start(shell("long", &script)).await.unwrap();
         fs::write(&gate, "").unwrap();
         let end = host.wait(JOB, "long").await.unwrap();
@@ -108,9 +108,10 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     // Simulate a daemon that died right after writing the intent.
     let dir = data.command_dir("half");
     dir.create().unwrap();
-    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    let intent =
+        CommandJournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     LockedCommandJournal::lock(&dir).unwrap().append(intent.clone()).unwrap();
-    assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::Starting);
+    assert_eq!(host.status(JOB, "half").await.unwrap(), NodeCommandProcessState::Starting);
     // The shim starts, but no daemon sends it a command.
     let orphan = std::process::Command::new(shim_path())
         .args([SHIM_ARGUMENT, "--nonce", "n1", "--dir"])
@@ -119,9 +120,10 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
         .output()
         .unwrap();
     assert!(!orphan.status.success());
-    assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
+    assert_eq!(host.status(JOB, "half").await.unwrap(), NodeCommandProcessState::NotStarted);
     // Second case: the next daemon starts before the shim does.
-    let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
+    let intent =
+        CommandJournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
     LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
     assert_eq!(found[0].state, RecoveredCommandState::NotStarted);
@@ -135,7 +137,8 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let data = HostTestDir::new();
     let dir = data.command_dir("half");
     fs::create_dir_all(&dir.folder).unwrap();
-    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    let intent =
+        CommandJournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
     let lines = fs::read(dir.journal_path()).unwrap();
     // Replace the journal with a readable file that cannot grow.
@@ -149,7 +152,7 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     assert!(matches!(found[0].state, RecoveredCommandState::Unknown { .. }), "{found:?}");
     fs::remove_file(dir.journal_path()).unwrap();
     fs::write(dir.journal_path(), lines).unwrap();
-    assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
+    assert_eq!(host.status(JOB, "half").await.unwrap(), NodeCommandProcessState::NotStarted);
 }
 
 #[tokio::test]
@@ -169,13 +172,17 @@ async fn a_shim_with_another_boot_id_or_start_time_counts_as_dead() {
         let epoch = 7;
         let digest = "d".to_owned();
         journal
-            .append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
+            .append(CommandJournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
             .unwrap();
-        journal.append(JournalLine::Running { nonce, shim, cgroup: None, at_us: 2 }).unwrap();
+        journal
+            .append(CommandJournalLine::Running { nonce, shim, cgroup: None, at_us: 2 })
+            .unwrap();
         drop(journal);
         host.stop(JOB, key).await.unwrap();
         match host.status(JOB, key).await.unwrap() {
-            CommandState::Unknown { evidence } => assert!(evidence.contains(words), "{evidence}"),
+            NodeCommandProcessState::Unknown { evidence } => {
+                assert!(evidence.contains(words), "{evidence}")
+            }
             other => panic!("{other:?}"),
         }
     }

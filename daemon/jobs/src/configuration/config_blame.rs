@@ -5,7 +5,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::config_tree::ConfigTreeNode;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 /// Maximum number of values in the job's output, which is limited because the history stores it.
@@ -59,7 +59,7 @@ async fn config_blame(run: Run) -> Result<Value, JobError> {
 
 /// Collects the path and revision of each value and empty map below `node`. Stops once `VALUES_MAX`
 /// is exceeded.
-fn collect_leaves(node: &ConfigNode, at: &ConfigPath, out: &mut Vec<(ConfigPath, u64)>) {
+fn collect_leaves(node: &ConfigTreeNode, at: &ConfigPath, out: &mut Vec<(ConfigPath, u64)>) {
     match node.as_map().filter(|map| !map.is_empty()) {
         _ if out.len() > VALUES_MAX => {}
         None => out.push((at.clone(), node.revision())),

@@ -7,7 +7,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::unconfirmed_changes::{
-    ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedConfigPath,
+    CommitConfirmedPathUndoEntry, ConfigValueBeforeChange, UnconfirmedChange,
     no_unconfirmed_change_message,
 };
 use tiebeam_core::{ConfigPath, feature_level};
@@ -88,7 +88,11 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
 /// Whether the config path still has the value that the unconfirmed change wrote. Returns false if
 /// the path's parent has since been deleted, because restoring the path would recreate only a
 /// fragment of that parent.
-fn is_unmodified_since_change(run: &Run, at: &ConfigPath, changed: &UnconfirmedConfigPath) -> bool {
+fn is_unmodified_since_change(
+    run: &Run,
+    at: &ConfigPath,
+    changed: &CommitConfirmedPathUndoEntry,
+) -> bool {
     run.last_change_revision(at);
     let config = &run.state().config;
     let ancestors = at.segments().take(at.depth().saturating_sub(1));

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_core::job_targets::JobTargets;
-use tiebeam_databases::backup_catalog::StoredBackup;
-use tiebeam_databases::backup_requests::BackupStoreOperation;
+use tiebeam_core::saved_plan_targets::JobTargets;
+use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
+use tiebeam_databases::backup_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::database_config;
 
 pub(crate) static DELETE: Job = Job {
@@ -81,7 +81,7 @@ pub(crate) static CHANGE_EXPIRATION: Job = Job {
 #[derive(Serialize, Deserialize)]
 struct BackupStoreOperationPlan {
     node: u32,
-    requests: Vec<(String, BackupStoreOperation)>,
+    requests: Vec<(String, DatabaseBackupStoreOperation)>,
 }
 
 async fn run_backup_store_plan(
@@ -104,7 +104,7 @@ async fn run_backup_store_plan(
 fn check_backups_deletable(
     run: &Run,
     volume: &RemoteVolumeBackups,
-    chosen: &[&StoredBackup],
+    chosen: &[&DatabaseBackupCatalogEntry],
 ) -> Result<(), JobError> {
     let Some(archive) = chosen.first().map(|backup| &backup.archive) else { return Ok(()) };
     let in_archive = volume.listing.backups.iter().filter(|backup| backup.archive == *archive);
@@ -152,7 +152,7 @@ async fn plan_deletion(run: &Run) -> Result<BackupStoreOperationPlan, JobError> 
         let labels = chosen.iter().map(|backup| backup.label.clone()).collect();
         requests.push((
             name.clone(),
-            BackupStoreOperation::Remove { archive: archive.clone(), labels },
+            DatabaseBackupStoreOperation::Remove { archive: archive.clone(), labels },
         ));
     }
     Ok(BackupStoreOperationPlan { node, requests })
@@ -164,12 +164,13 @@ async fn plan_backup_expiry_change(run: &Run) -> Result<BackupStoreOperationPlan
     let volume = backup_lookup::list_backups_on_volume(run, node, volume, None).await?;
     let expires_s = backup_params::parse_expiry_s(run.params(), "expire_time", run.clock().now())?;
     let files = run.str_param("backup_files").unwrap_or_default().trim_end_matches('/');
-    let is_named =
-        |one: &&StoredBackup| format!("{}/", backup_path(one)).starts_with(&format!("{files}/"));
-    let request = |backup: &StoredBackup| {
+    let is_named = |one: &&DatabaseBackupCatalogEntry| {
+        format!("{}/", backup_path(one)).starts_with(&format!("{files}/"))
+    };
+    let request = |backup: &DatabaseBackupCatalogEntry| {
         let archive = backup.archive.clone();
         let label = backup.label.clone();
-        (volume.name.clone(), BackupStoreOperation::SetExpiry { archive, label, expires_s })
+        (volume.name.clone(), DatabaseBackupStoreOperation::SetExpiry { archive, label, expires_s })
     };
     let requests = Vec::from_iter(volume.listing.backups.iter().filter(is_named).map(request));
     if requests.is_empty() {

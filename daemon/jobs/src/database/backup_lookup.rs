@@ -6,7 +6,7 @@ use crate::data_volumes::is_online;
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use tiebeam_databases::backup_catalog::{BackupListing, StoredBackup};
+use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
 use tiebeam_databases::database_config::ResolvedDatabase;
 use tiebeam_proto::time::Time;
 
@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 pub(super) struct RemoteVolumeBackups {
     pub name: String,
     pub id: u32,
-    pub listing: BackupListing,
+    pub listing: DatabaseBackupListing,
 }
 
 /// A time in UTC to the second, such as `2026-11-21 02:00:00`.
@@ -23,16 +23,16 @@ pub(super) fn format_time(seconds: i64) -> String {
 }
 
 /// The minute at which a backup began, such as `202611210200`.
-pub(super) fn start_time_yyyymmddhhmm(backup: &StoredBackup) -> String {
+pub(super) fn start_time_yyyymmddhhmm(backup: &DatabaseBackupCatalogEntry) -> String {
     format_time(backup.started_s).chars().filter(char::is_ascii_digit).take(12).collect()
 }
 
-pub(super) fn backup_path(backup: &StoredBackup) -> String {
-    let StoredBackup { database, bid, level, .. } = backup;
+pub(super) fn backup_path(backup: &DatabaseBackupCatalogEntry) -> String {
+    let DatabaseBackupCatalogEntry { database, bid, level, .. } = backup;
     format!("{database}/id_{bid}/level_{level}/node_0/backup_{}", start_time_yyyymmddhhmm(backup))
 }
 
-pub(super) fn backup_id(volume_id: u32, backup: &StoredBackup) -> String {
+pub(super) fn backup_id(volume_id: u32, backup: &DatabaseBackupCatalogEntry) -> String {
     format!("{volume_id} {} {}", backup_path(backup), backup.database)
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn list_backups_per_volume(
 
 pub(super) fn all_backups(
     volumes: &[RemoteVolumeBackups],
-) -> impl Iterator<Item = (&RemoteVolumeBackups, &StoredBackup)> {
+) -> impl Iterator<Item = (&RemoteVolumeBackups, &DatabaseBackupCatalogEntry)> {
     volumes.iter().flat_map(|own| own.listing.backups.iter().map(move |backup| (own, backup)))
 }
 
@@ -110,7 +110,7 @@ pub(super) fn parse_command_output<T: DeserializeOwned>(
 pub(super) fn find_backup<'a>(
     volumes: &'a [RemoteVolumeBackups],
     id: &str,
-) -> Result<(&'a RemoteVolumeBackups, &'a StoredBackup), JobError> {
+) -> Result<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry), JobError> {
     let words = Vec::from_iter(id.split_whitespace());
     let named =
         all_backups(volumes).filter(|(_, backup)| words.contains(&backup_path(backup).as_str()));

@@ -2,8 +2,8 @@
 
 use super::backup_params;
 use super::database_lookup::{self, database_name};
-use super::db_backup_start::{self, BackupPlan, PLAN_KEY};
-use crate::data_volumes::VolumeOperationClient;
+use super::db_backup_start::{self, DatabaseBackupPlan, PLAN_KEY};
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -51,10 +51,10 @@ async fn db_backup_progress(run: Run) -> Result<Value, JobError> {
         return Ok(json!({"Comment": "no backup is running", "Progress": 0, "Type": "None"}));
     };
     let mut percent: u8 = 0;
-    if let Some(Ok(plan)) = job.recorded.get(PLAN_KEY).map(BackupPlan::deserialize) {
+    if let Some(Ok(plan)) = job.recorded.get(PLAN_KEY).map(DatabaseBackupPlan::deserialize) {
         let question =
             VolumeOperation::BackupProgress { directory: plan.options.instance.directory };
-        percent = VolumeOperationClient::for_database(&run, &database)
+        percent = DataVolumeNodeRequestSender::for_database(&run, &database)
             .query(plan.primary, question)
             .await?;
     }

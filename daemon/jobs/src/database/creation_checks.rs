@@ -4,7 +4,7 @@
 use super::database_lookup::database_name;
 use super::node_capacity_checks;
 use super::parameter_checks::{self, PostgresParameterValidator};
-use crate::data_volumes::{self, VolumeOperationClient};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_databases::database_config::{self, DataVolumeConfig, DatabaseConfig};
+use tiebeam_databases::database_config::{self, DatabaseConfig, DatabaseVolumeConfig};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::volume_node_requests::VERSION_MIN;
 use tiebeam_proto::RpcError;
@@ -82,7 +82,7 @@ pub(super) fn check_database_name(state: &State, params: &Params) -> Result<(), 
 fn requested_config(
     run: &Run,
     volume_name: &str,
-    volume: &DataVolumeConfig,
+    volume: &DatabaseVolumeConfig,
 ) -> Result<DatabaseConfig, JobError> {
     let mut active = data_volumes::nodes_in_given_order(run)?;
     let count = run.int_param("num_active_nodes").and_then(|n| n.try_into().ok()).unwrap_or(1);
@@ -112,8 +112,8 @@ fn requested_config(
 /// Checks the job's parameters and every node, and chooses the PostgreSQL version and the candidate
 /// ports.
 pub(super) async fn plan_new_database(
-    requester: &VolumeOperationClient<'_>,
-    volume: &DataVolumeConfig,
+    requester: &DataVolumeNodeRequestSender<'_>,
+    volume: &DatabaseVolumeConfig,
 ) -> Result<NewDatabasePlan, JobError> {
     let run = requester.run;
     check_database_name(&run.state(), run.params())?;
@@ -155,7 +155,7 @@ pub(super) async fn plan_new_database(
 }
 
 fn choose_version(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     installed: &BTreeMap<u32, Vec<u32>>,
     warnings: &mut Vec<String>,
 ) -> Result<u32, JobError> {

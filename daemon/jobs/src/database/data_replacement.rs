@@ -3,7 +3,7 @@
 
 use super::{database_lookup, db_set, node_capacity_checks};
 use crate::JobError;
-use crate::data_volumes::{VolumeOperationClient, is_online};
+use crate::data_volumes::{DataVolumeNodeRequestSender, is_online};
 use crate::database_handle::DatabaseHandle;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::size_units::format_size;
 
 /// The declaration defaults for a job that replaces a database's data directory.
@@ -36,7 +36,7 @@ impl DatabaseSeedNode {
     /// `active` list whose PostgreSQL instance has stopped. Declines the job if there is none.
     pub(super) fn choose(
         database: &DatabaseHandle<'_>,
-        health: &DatabaseHealth,
+        health: &DatabaseWithInstanceStatuses,
     ) -> Result<DatabaseSeedNode, JobError> {
         let mut active = health.database.config.active.iter().copied();
         let Some(node) = active.find(|node| health.has_stopped(*node)) else {
@@ -58,7 +58,7 @@ impl DatabaseSeedNode {
         let job = database.run.job_id();
         let seeded = DatabaseFailoverStep::Seeded { node: self.node, timeline, job: job.clone() };
         database.propose_step(self.epoch, seeded).await?;
-        let new_base = |health: &DatabaseHealth| {
+        let new_base = |health: &DatabaseWithInstanceStatuses| {
             let state = health.database.failover.as_ref().filter(|state| state.seed == job);
             let started =
                 || JobError::Conflict(format!("another job has started {}", database.name));
@@ -69,7 +69,7 @@ impl DatabaseSeedNode {
         if health.database.config.version != version {
             set_postgres_version(database, version).await?;
         }
-        let has_new_data = |health: &DatabaseHealth| {
+        let has_new_data = |health: &DatabaseWithInstanceStatuses| {
             let base = new_base(health)?;
             Ok(health.status(self.node).is_some_and(|status| status.data_base == base))
         };
@@ -93,7 +93,7 @@ pub(super) async fn set_postgres_version(
 /// Declines the job unless each online node has this version of PostgreSQL, and each active one has
 /// room for `bytes` beside its old data.
 pub(super) async fn check_version_and_disk_space(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     database: &ResolvedDatabase,
     version: u32,
     bytes: u64,

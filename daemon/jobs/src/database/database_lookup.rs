@@ -5,12 +5,12 @@ use crate::database_handle::DatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::job_targets::JobTargets;
 use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase, restarts_lock_path};
-use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
 use tiebeam_proto::RpcError;
 
 const TIMEOUT_MAX_S: i64 = 86_400;
@@ -91,7 +91,7 @@ pub(super) fn database_handle_from_params(run: &Run) -> Result<DatabaseHandle<'_
 /// on hold after a recovery or restore of the cluster.
 pub(super) async fn ensure_initialized_and_not_held(
     database: &DatabaseHandle<'_>,
-) -> Result<DatabaseHealth, JobError> {
+) -> Result<DatabaseWithInstanceStatuses, JobError> {
     let health = database.health().await?;
     if health.database.is_held_after_recovery() || health.database.failover.is_none() {
         let problems = health.problems(&database.run.state());
@@ -105,7 +105,7 @@ pub(super) async fn ensure_initialized_and_not_held(
 /// its node's agent responds.
 pub(super) fn require_running_primary(
     database: &DatabaseHandle<'_>,
-    health: &DatabaseHealth,
+    health: &DatabaseWithInstanceStatuses,
 ) -> Result<u32, JobError> {
     let name = &database.name;
     match health.primary() {
@@ -119,7 +119,10 @@ pub(super) fn require_running_primary(
 }
 
 /// Declines the job unless all instances that could take writes have stopped.
-pub(super) fn ensure_stopped(health: &DatabaseHealth, purpose: &str) -> Result<(), JobError> {
+pub(super) fn ensure_stopped(
+    health: &DatabaseWithInstanceStatuses,
+    purpose: &str,
+) -> Result<(), JobError> {
     if health.run_state() == DatabaseRunState::Setup {
         return Ok(());
     }
@@ -127,7 +130,7 @@ pub(super) fn ensure_stopped(health: &DatabaseHealth, purpose: &str) -> Result<(
     Err(JobError::Declined(format!("{purpose} needs {name} to be stopped: use db_stop first")))
 }
 
-pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseHealth) {
+pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseWithInstanceStatuses) {
     let offline =
         health.instances.keys().filter(|n| health.role(**n) == PostgresInstanceRole::Offline);
     for node in offline {

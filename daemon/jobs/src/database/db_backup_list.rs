@@ -6,7 +6,7 @@ use super::database_lookup::{self, DB_NAME};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::backup_catalog::StoredBackup;
+use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -37,7 +37,11 @@ async fn db_backup_list(run: Run) -> Result<Value, JobError> {
     Ok(backups.into_iter().map(|(volume, backup)| describe_backup(volume, backup, now_s)).collect())
 }
 
-fn describe_backup(volume: &RemoteVolumeBackups, backup: &StoredBackup, now_s: i64) -> Value {
+fn describe_backup(
+    volume: &RemoteVolumeBackups,
+    backup: &DatabaseBackupCatalogEntry,
+    now_s: i64,
+) -> Value {
     let to_minute = |seconds: i64| format!("{:.16}", format_time(seconds));
     let needed = volume.listing.dependencies(backup).map(|prior| prior.bid.to_string());
     let dependencies = Vec::from_iter(needed).join(",");

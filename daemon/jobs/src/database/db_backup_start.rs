@@ -4,15 +4,15 @@ use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_
 use super::database_lookup::{self, DB_NAME};
 use super::{backup_lookup, db_set, rolling_restart};
 use crate::backup_stores::{list_stored_backups, remote_volume_operation};
-use crate::data_volumes::{VolumeOperationClient, is_online};
+use crate::data_volumes::{DataVolumeNodeRequestSender, is_online};
 use crate::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_databases::backup_catalog::StoredBackup;
-use tiebeam_databases::backup_requests::{BackupOptions, BackupStoreOperation};
+use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
+use tiebeam_databases::backup_requests::{DatabaseBackupOptions, DatabaseBackupStoreOperation};
 use tiebeam_databases::database_config::ResolvedDatabase;
 use tiebeam_databases::wal_archive::WalArchiveConfig;
 
@@ -44,18 +44,18 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_backup_start(run)),
 };
 
-/// The key under which the job memoizes its [`BackupPlan`].
+/// The key under which the job memoizes its [`DatabaseBackupPlan`].
 pub(super) const PLAN_KEY: &str = "plan";
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct BackupPlan {
+pub(super) struct DatabaseBackupPlan {
     pub primary: u32,
-    pub options: BackupOptions,
+    pub options: DatabaseBackupOptions,
     archive: WalArchiveConfig,
     is_new_archive: bool,
 }
 
-async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobError> {
+async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
     let run = database.run;
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
@@ -72,7 +72,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
     });
     let now = run.clock().now();
     let expiry_field = if run.param("expire").is_some() { "expire" } else { "expire_time" };
-    let options = BackupOptions {
+    let options = DatabaseBackupOptions {
         instance: resolved.into(),
         archive: archive.name.clone(),
         database: database.name.clone(),
@@ -85,7 +85,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
         // is deleted.
         now_s: if run.clock().suspect_offset_us().is_some() { 0 } else { now.0 / 1_000_000 },
     };
-    Ok(BackupPlan { primary, options, archive, is_new_archive })
+    Ok(DatabaseBackupPlan { primary, options, archive, is_new_archive })
 }
 
 /// Checks that every online standby can see the new WAL archive on the remote volume. A standby
@@ -93,7 +93,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<BackupPlan, JobErr
 async fn check_standbys_reach_wal_archive(
     run: &Run,
     database: &ResolvedDatabase,
-    plan: &BackupPlan,
+    plan: &DatabaseBackupPlan,
 ) -> Result<(), JobError> {
     let WalArchiveConfig { volume, name, .. } = &plan.archive;
     let others = database.config.active.iter().filter(|node| **node != plan.primary);
@@ -114,14 +114,15 @@ async fn check_standbys_reach_wal_archive(
 async fn start_wal_archiving(
     database: &DatabaseHandle<'_>,
     resolved: &ResolvedDatabase,
-    plan: &BackupPlan,
+    plan: &DatabaseBackupPlan,
 ) -> Result<(), JobError> {
     let run = database.run;
     let archive = &plan.archive;
     let instance = plan.options.instance.clone();
-    let create = BackupStoreOperation::CreateArchive { instance, archive: archive.name.clone() };
+    let create =
+        DatabaseBackupStoreOperation::CreateArchive { instance, archive: archive.name.clone() };
     let create = remote_volume_operation(&archive.volume, create);
-    VolumeOperationClient::for_database(run, resolved)
+    DataVolumeNodeRequestSender::for_database(run, resolved)
         .run_command("archive", plan.primary, create)
         .await?;
     run.memoize_across_reruns("shared", check_standbys_reach_wal_archive(run, resolved, plan))
@@ -144,11 +145,13 @@ async fn db_backup_start(run: Run) -> Result<Value, JobError> {
     if plan.is_new_archive {
         start_wal_archiving(&database, &resolved, &plan).await?;
     }
-    let operation =
-        remote_volume_operation(&volume, BackupStoreOperation::Backup(plan.options.clone()));
-    let requester = VolumeOperationClient::for_database(&run, &resolved);
+    let operation = remote_volume_operation(
+        &volume,
+        DatabaseBackupStoreOperation::Backup(plan.options.clone()),
+    );
+    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     let output = requester.run_command_for_output("backup", plan.primary, operation).await?;
-    let backup: StoredBackup = backup_lookup::parse_command_output(&run, &output)?;
+    let backup: DatabaseBackupCatalogEntry = backup_lookup::parse_command_output(&run, &output)?;
     if backup.level != plan.options.level {
         run.warn("the backup is a full one, because there was none to build on");
     }

@@ -4,7 +4,7 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterValidator};
 use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
-use crate::data_volumes::{self, VolumeOperationClient};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::volume_node_requests::{DatabaseOwnerPasswordChange, VolumeOperation};
 use tiebeam_proto::RpcError;
@@ -132,8 +132,8 @@ async fn merge_postgres_parameters(
 /// Checks on each online node that an instance could start with the new memory size, port and
 /// PostgreSQL parameters.
 async fn check_config_on_nodes(
-    requester: &VolumeOperationClient<'_>,
-    health: &DatabaseHealth,
+    requester: &DataVolumeNodeRequestSender<'_>,
+    health: &DatabaseWithInstanceStatuses,
     new: &DatabaseConfig,
 ) -> Result<(), JobError> {
     let old = &health.database;
@@ -189,7 +189,7 @@ async fn plan_change(
     }
     let primary = password.map(|_| database_lookup::require_running_primary(database, &health));
     let password_node = primary.transpose()?;
-    let requester = VolumeOperationClient::for_database(run, &health.database);
+    let requester = DataVolumeNodeRequestSender::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
     let node = nodes.min_by_key(|node| !data_volumes::is_online(run, *node)).unwrap_or_default();
     let check = PostgresParameterValidator { requester: &requester, node, version: old.version };
@@ -212,7 +212,7 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
         port: resolved.config.port,
         password: password.to_owned(),
     });
-    VolumeOperationClient::for_database(run, &resolved)
+    DataVolumeNodeRequestSender::for_database(run, &resolved)
         .run_command("password", primary, change)
         .await?;
     db_set::run_db_set_job(database, "password", json!({"admin_password": password})).await

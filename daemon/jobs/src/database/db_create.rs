@@ -3,7 +3,7 @@
 use super::creation_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::database_lookup::{self, database_name};
 use super::db_set;
-use crate::data_volumes::{self, VolumeOperationClient, ignored_legacy_param};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
 use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
     DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
 };
-use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
-use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
+use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
 
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
@@ -95,7 +95,8 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let name = database_name(run.params());
     let (volume_name, volume) =
         data_volumes::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
-    let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &volume_name };
+    let requester =
+        DataVolumeNodeRequestSender { run: &run, disk: &volume.disk, volume: &volume_name };
     let checks = creation_checks::plan_new_database(&requester, &volume);
     let plan: NewDatabasePlan = run.memoize_across_reruns("plan", checks).await?;
     data_volumes::warn_about_ignored_params(&run, JOB.declaration.params);
@@ -119,7 +120,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let handle = DatabaseHandle::new(&run, &database);
     db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
-    let options = NewDataDirectoryOptions {
+    let options = NewPostgresDataDirOptions {
         directory: database.directory_name(),
         job: run.job_id(),
         version: plan.config.version,
@@ -151,10 +152,10 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
 }
 
 async fn create_directories(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     plan: &NewDatabasePlan,
     first: u32,
-    options: NewDataDirectoryOptions,
+    options: NewPostgresDataDirOptions,
 ) -> Result<(), JobError> {
     for node in &plan.nodes_outside_volume {
         requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
@@ -165,7 +166,9 @@ async fn create_directories(
 /// Waits until the new database's instances are ready. If the wait times out but the primary takes
 /// writes, the job succeeds with a warning. A failed job would never show the generated admin
 /// password.
-async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealth, JobError> {
+async fn wait_for_instances(
+    database: &DatabaseHandle<'_>,
+) -> Result<DatabaseWithInstanceStatuses, JobError> {
     let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
     let health = database.health().await?;
@@ -178,7 +181,7 @@ async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHea
     Ok(health)
 }
 
-fn is_creation_complete(health: &DatabaseHealth) -> bool {
+fn is_creation_complete(health: &DatabaseWithInstanceStatuses) -> bool {
     let database = &health.database;
     let Some(state) = &database.failover else { return false };
     if !database.config.running {

@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
-use crate::data_volumes::{self, VolumeOperationClient};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Conflict(format!("another job has started {}", database.name)));
     }
     let volume = &database.config.volume;
-    let requester = VolumeOperationClient::for_database(&run, &database);
+    let requester = DataVolumeNodeRequestSender::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
         let remove = VolumeOperation::RemoveInstance { directory: directory.clone() };

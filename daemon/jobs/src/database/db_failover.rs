@@ -11,7 +11,7 @@ use tiebeam_core::database_failover::{
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -49,7 +49,7 @@ struct ManualDatabaseFailoverPlan {
 
 /// The nodes whose reports the primary election needs, but which cannot report now.
 fn instances_blocking_election(
-    health: &DatabaseHealth,
+    health: &DatabaseWithInstanceStatuses,
     state: &DatabaseFailoverState,
     needs: FailoverElectionQuorum,
 ) -> Vec<u32> {

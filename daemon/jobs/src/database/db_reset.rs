@@ -2,12 +2,12 @@
 
 use super::data_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use crate::data_volumes::VolumeOperationClient;
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use crate::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -33,9 +33,9 @@ async fn db_reset(run: Run) -> Result<Value, JobError> {
     let seed = run.memoize_across_reruns("plan", plan_reset(&database)).await?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let version = resolved.config.version;
-    let options = NewDataDirectoryOptions::for_database(&resolved, run.job_id(), version);
+    let options = NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), version);
     let create = VolumeOperation::CreateInstance(options);
-    VolumeOperationClient::for_database(&run, &resolved)
+    DataVolumeNodeRequestSender::for_database(&run, &resolved)
         .run_command("initdb", seed.node, create)
         .await?;
     seed.switch_to_new_data_directory(&database, 1, version).await?;

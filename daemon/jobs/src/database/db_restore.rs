@@ -5,19 +5,20 @@ use super::data_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use crate::backup_stores::remote_volume_operation;
-use crate::data_volumes::VolumeOperationClient;
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use crate::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_databases::backup_catalog::{StoredBackup, restorable_ranges_us};
+use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, restorable_ranges_us};
 use tiebeam_databases::backup_requests::{
-    BackupStoreOperation, DatabaseRestoreResult, RestoreOptions, RestoreTarget,
+    DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
+    DatabaseRestoreResult,
 };
 use tiebeam_databases::database_config;
-use tiebeam_databases::volume_node_requests::{NewDataDirectoryOptions, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
 use tiebeam_databases::wal_archive::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -60,24 +61,26 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_restore(run)),
 };
 
-fn restore_target(params: &Params) -> Result<RestoreTarget, RpcError> {
+fn restore_target(params: &Params) -> Result<DatabaseRecoveryTarget, RpcError> {
     match params.get("time").and_then(Value::as_str) {
         None if params.contains_key("from") => {
             Err(RpcError::invalid("from", "`backup_id` names its database: leave `from` out"))
         }
-        None => Ok(RestoreTarget::EndOfBackup),
-        Some("latest") => Ok(RestoreTarget::EndOfArchive),
-        Some(text) => Time::parse(text).map(|time| RestoreTarget::Time(time.0)).ok_or_else(|| {
-            let why = "give a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest";
-            RpcError::invalid("time", why)
-        }),
+        None => Ok(DatabaseRecoveryTarget::EndOfBackup),
+        Some("latest") => Ok(DatabaseRecoveryTarget::EndOfArchive),
+        Some(text) => {
+            Time::parse(text).map(|time| DatabaseRecoveryTarget::Time(time.0)).ok_or_else(|| {
+                let why = "give a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest";
+                RpcError::invalid("time", why)
+            })
+        }
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct RestorePlan {
+struct DatabaseRestorePlan {
     volume: String,
-    backup: StoredBackup,
+    backup: DatabaseBackupCatalogEntry,
 }
 
 async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
@@ -100,7 +103,7 @@ async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
         return Ok(());
     };
     let commit = VolumeOperation::ArchiveCommit((&source).into());
-    match VolumeOperationClient::for_database(run, &source)
+    match DataVolumeNodeRequestSender::for_database(run, &source)
         .run_command("commit", primary, commit)
         .await
     {
@@ -117,7 +120,7 @@ fn usable_backups_of_source<'a>(
     volumes: &'a [RemoteVolumeBackups],
     source: &str,
     own_id: Option<&str>,
-) -> Result<Vec<(&'a RemoteVolumeBackups, &'a StoredBackup)>, JobError> {
+) -> Result<Vec<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)>, JobError> {
     let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes));
     backups.retain(|(_, backup)| backup.database == source && backup.confirmed_us.is_some());
     backups.sort_by_key(|(_, backup)| backup.confirmed_us);
@@ -142,7 +145,7 @@ fn usable_backups_of_source<'a>(
 fn check_archive_is_current(
     run: &Run,
     archive: &WalArchiveConfig,
-    backup: &StoredBackup,
+    backup: &DatabaseBackupCatalogEntry,
 ) -> Result<(), JobError> {
     if backup.archive != archive.name {
         let why = "the newest archive has no usable backup: give a time or a `backup_id`";
@@ -156,12 +159,12 @@ fn check_archive_is_current(
 
 /// Chooses the newest backup whose archived WAL can be replayed up to the restore target.
 fn choose_backup_for_restore_target<'a>(
-    backups: &[(&'a RemoteVolumeBackups, &'a StoredBackup)],
+    backups: &[(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)],
     source: &str,
-    target: RestoreTarget,
-) -> Result<(&'a RemoteVolumeBackups, &'a StoredBackup), JobError> {
+    target: DatabaseRecoveryTarget,
+) -> Result<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry), JobError> {
     let found = match target {
-        RestoreTarget::Time(time_us) => {
+        DatabaseRecoveryTarget::Time(time_us) => {
             backups.iter().rfind(|(_, one)| one.can_restore_to_time(time_us))
         }
         _ => backups.last().filter(|(_, backup)| backup.wal.is_some_and(|wal| !wal.has_gap)),
@@ -174,14 +177,14 @@ fn choose_backup_for_restore_target<'a>(
         format!("from {} to {}", Time(from).to_rfc3339(), Time(until).to_rfc3339())
     });
     let cause = match target {
-        RestoreTarget::Time(_) => "`time` is outside the archive",
+        DatabaseRecoveryTarget::Time(_) => "`time` is outside the archive",
         _ => "the newest WAL lies beyond a gap",
     };
     let ranges = Vec::from_iter(ranges).join(", and ");
     Err(JobError::Declined(format!("{cause}: {source} can be restored {ranges}")))
 }
 
-async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan, JobError> {
+async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
     let state = run.state();
     let id = run.str_param("backup_id");
     let own = database_config::database(&state, source).map(|own| own.config);
@@ -198,14 +201,14 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
             choose_backup_for_restore_target(&backups, source, target)?
         }
     };
-    if let Some(archive) = own_archive.filter(|_| target == RestoreTarget::EndOfArchive) {
+    if let Some(archive) = own_archive.filter(|_| target == DatabaseRecoveryTarget::EndOfArchive) {
         check_archive_is_current(run, archive, backup)?;
     }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
     }
     let database = database_lookup::find_database(&state, run.params())?;
-    let requester = VolumeOperationClient::for_database(run, &database);
+    let requester = DataVolumeNodeRequestSender::for_database(run, &database);
     data_replacement::check_version_and_disk_space(
         &requester,
         &database,
@@ -213,7 +216,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<RestorePlan,
         backup.data_bytes,
     )
     .await?;
-    Ok(RestorePlan { volume: volume.name.clone(), backup: backup.clone() })
+    Ok(DatabaseRestorePlan { volume: volume.name.clone(), backup: backup.clone() })
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
@@ -222,19 +225,19 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let target = restore_target(run.params())?;
     let source = run.str_param("from").unwrap_or(&database.name);
     let seed = run.memoize_across_reruns("node", choose_restore_node(&database)).await?;
-    if target != RestoreTarget::EndOfBackup {
+    if target != DatabaseRecoveryTarget::EndOfBackup {
         archive_latest_wal(&run, source).await?;
     }
-    let RestorePlan { volume, backup } =
+    let DatabaseRestorePlan { volume, backup } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
-    let restore = BackupStoreOperation::Restore(RestoreOptions {
-        seed: NewDataDirectoryOptions::for_database(&resolved, run.job_id(), backup.version),
+    let restore = DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions {
+        seed: NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), backup.version),
         archive: backup.archive,
         label: backup.label,
         source: backup.database,
         target,
     });
-    let requester = VolumeOperationClient::for_database(&run, &resolved);
+    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
     let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&run, &output)?;

@@ -6,7 +6,7 @@ use crate::database_switchover::PostgresRestartRequest;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
 /// Plans a switchover to the standby with the least lag among `allowed`.
 pub(super) fn plan_switchover(
     database: &DatabaseHandle<'_>,
-    health: &DatabaseHealth,
+    health: &DatabaseWithInstanceStatuses,
     mut allowed: Vec<u32>,
 ) -> Result<PostgresRestartRequest, JobError> {
     let primary = database_lookup::require_running_primary(database, health)?;

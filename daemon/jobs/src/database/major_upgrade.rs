@@ -2,7 +2,7 @@
 
 use super::data_replacement::{self, DatabaseSeedNode};
 use super::database_lookup;
-use crate::data_volumes::VolumeOperationClient;
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use crate::database_handle::DatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -11,10 +11,10 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::volume_node_requests::{
-    NewDataDirectoryOptions, VERSION_MIN, VolumeOperation,
+    NewPostgresDataDirOptions, VERSION_MIN, VolumeOperation,
 };
 use tiebeam_proto::RpcError;
 
@@ -31,7 +31,7 @@ pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
 }
 
 fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUpgradeOptions {
-    let seed = NewDataDirectoryOptions::for_database(database, run.job_id(), version);
+    let seed = NewPostgresDataDirOptions::for_database(database, run.job_id(), version);
     PgUpgradeOptions { instance: database.into(), seed }
 }
 
@@ -39,12 +39,12 @@ fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUp
 /// of `pg_upgrade --check`. The database may be running.
 async fn run_upgrade_prechecks(
     run: &Run,
-    health: &DatabaseHealth,
+    health: &DatabaseWithInstanceStatuses,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let database = &health.database;
     let state = database.failover.clone().unwrap_or_default();
-    let requester = VolumeOperationClient::for_database(run, database);
+    let requester = DataVolumeNodeRequestSender::for_database(run, database);
     data_replacement::check_version_and_disk_space(&requester, database, version, 0).await?;
     let parameters = database.config.parameters.clone();
     let check = VolumeOperation::CheckParameters { version, parameters };
@@ -110,7 +110,7 @@ pub(super) async fn upgrade(
         return Ok(done);
     }
     let upgrade = VolumeOperation::Upgrade(upgrade_options(run, &resolved, version));
-    VolumeOperationClient::for_database(run, &resolved)
+    DataVolumeNodeRequestSender::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;
     seed.switch_to_new_data_directory(database, 1, version).await?;

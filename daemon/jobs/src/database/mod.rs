@@ -6,7 +6,7 @@ pub mod backup_delete_and_expiry;
 mod backup_lookup;
 mod backup_params;
 pub mod backup_progress_and_abort;
-pub mod backup_schedules;
+pub mod backup_schedule_jobs;
 mod creation_checks;
 mod data_replacement;
 mod database_lookup;

@@ -1,13 +1,13 @@
 //! Checks that a node can take an instance: its PostgreSQL, disk space, memory and port.
 
 use crate::JobError;
-use crate::data_volumes::VolumeOperationClient;
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use std::collections::BTreeMap;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::size_units::{format_size, parse_size};
 use tiebeam_databases::volume_node_requests::{
-    DatabaseNodeResources, NOT_INSTALLED, VolumeOperation,
+    DatabasePlacementNodeFacts, NOT_INSTALLED, VolumeOperation,
 };
 
 /// The free disk space that a new instance needs. It is twice the threshold below which a database
@@ -17,12 +17,12 @@ const FREE_BYTES_NEEDED: u64 = 2 * FREE_BYTES_MIN;
 /// Queries a node's PostgreSQL versions, disk space, memory and free ports. Declines the job if the
 /// node is offline, or lacks PostgreSQL or the volume's disk.
 pub(super) async fn inspect_node(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     node: u32,
     ports: &[u16],
-) -> Result<DatabaseNodeResources, JobError> {
+) -> Result<DatabasePlacementNodeFacts, JobError> {
     let inspect = VolumeOperation::Inspect { ports: ports.to_vec() };
-    let found: DatabaseNodeResources = requester.query(node, inspect).await?;
+    let found: DatabasePlacementNodeFacts = requester.query(node, inspect).await?;
     if found.versions.is_empty() {
         return Err(requester.decline(node, NOT_INSTALLED));
     }
@@ -30,9 +30,9 @@ pub(super) async fn inspect_node(
 }
 
 pub(super) fn check_disk_space(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     node: u32,
-    found: &DatabaseNodeResources,
+    found: &DatabasePlacementNodeFacts,
 ) -> Result<(), JobError> {
     if found.free_bytes >= FREE_BYTES_NEEDED {
         return Ok(());
@@ -47,9 +47,9 @@ pub(super) fn check_disk_space(
 }
 
 pub(super) fn check_memory(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     node: u32,
-    found: &DatabaseNodeResources,
+    found: &DatabasePlacementNodeFacts,
     config: &DatabaseConfig,
 ) -> Result<(), JobError> {
     if found.memory_bytes >= parse_size(&config.memory).unwrap_or_default() {
@@ -76,7 +76,7 @@ pub(super) fn database_using_port<'a>(
 /// that nothing listens on them, but that check misses stopped databases. Declines the job if no
 /// port is left. `given` is the port that the user requested, if any, for the error message.
 pub(super) fn exclude_assigned_ports(
-    requester: &VolumeOperationClient<'_>,
+    requester: &DataVolumeNodeRequestSender<'_>,
     node: u32,
     mut ports: Vec<u16>,
     given: Option<u16>,

@@ -3,12 +3,12 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
-use crate::data_volumes::VolumeOperationClient;
+use crate::data_volumes::DataVolumeNodeRequestSender;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::INSTANCES_MAX;
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 use tiebeam_databases::volume_node_requests::VolumeOperation;
 
 const WITH_NODE_LIST: JobDeclaration = JobDeclaration {
@@ -84,7 +84,10 @@ pub(crate) static ENLARGE: Job = Job {
 };
 
 /// Whether the nodes that became active have caught up, and those that left have stopped.
-fn is_node_change_complete(health: &DatabaseHealth, change: &DatabaseNodeChangePlan) -> bool {
+fn is_node_change_complete(
+    health: &DatabaseWithInstanceStatuses,
+    change: &DatabaseNodeChangePlan,
+) -> bool {
     let config = &health.database.config;
     let is_primary = |node| health.primary().is_some_and(|(primary, _)| primary == node);
     let has_followed = |node: &u32| match config.active.contains(node) {
@@ -103,7 +106,7 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
     let change = run.memoize_across_reruns("plan", plan_change(&database, operation)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
-    let requester = VolumeOperationClient::for_database(&run, &resolved);
+    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     for node in &change.without_volume {
         requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
     }
@@ -115,7 +118,7 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
         let remove = VolumeOperation::RemoveInstance { directory: resolved.directory_name() };
         requester.run_command("remove", *node, remove).await?;
     }
-    let is_done = |health: &DatabaseHealth| {
+    let is_done = |health: &DatabaseWithInstanceStatuses| {
         let has_left =
             |node: &u32| change.old.active.contains(node) && !change.new.active.contains(node);
         match &health.database.failover {

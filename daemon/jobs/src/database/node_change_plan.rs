@@ -2,13 +2,13 @@
 //! database's health allows the change.
 
 use super::{database_lookup, db_switchover, node_capacity_checks};
-use crate::data_volumes::{self, VolumeOperationClient};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::DatabaseHandle;
 use crate::database_switchover::PostgresRestartRequest;
 use crate::{JobError, node_selector};
 use serde::{Deserialize, Serialize};
 use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 
 #[derive(Clone, Copy)]
 pub(super) enum DatabaseNodeChangeKind {
@@ -36,7 +36,7 @@ pub(super) struct DatabaseNodeChangePlan {
 /// Plans one change of a database's nodes, based on the database's current health.
 struct DatabaseNodeChangePlanner<'a> {
     database: &'a DatabaseHandle<'a>,
-    health: DatabaseHealth,
+    health: DatabaseWithInstanceStatuses,
     change: DatabaseNodeChangePlan,
 }
 
@@ -77,7 +77,7 @@ impl DatabaseNodeChangePlanner<'_> {
     async fn add_reserve_nodes(&mut self) -> Result<(), JobError> {
         let database = &self.health.database;
         let config = &database.config;
-        let requester = VolumeOperationClient::for_database(self.database.run, database);
+        let requester = DataVolumeNodeRequestSender::for_database(self.database.run, database);
         for node in
             self.requested_nodes()?.into_iter().filter(|node| !config.reserve.contains(node))
         {

@@ -2,7 +2,7 @@
 //! its own parameters.
 
 use crate::JobError;
-use crate::data_volumes::{self, VolumeOperationClient};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
@@ -37,7 +37,7 @@ fn parse_postgres_parameters(
 
 /// Validates PostgreSQL configuration parameters with the PostgreSQL that is installed on one node.
 pub(super) struct PostgresParameterValidator<'a> {
-    pub requester: &'a VolumeOperationClient<'a>,
+    pub requester: &'a DataVolumeNodeRequestSender<'a>,
     pub node: u32,
     pub version: u32,
 }

@@ -9,12 +9,12 @@ use crate::database_handle::{
 use crate::database_switchover::PostgresRestartRequest;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
 
 const RETURN_WAIT_S: u64 = 30;
 
 /// The database's configuration with the parameter values that its primary runs with.
-pub(super) fn effective_config(health: &DatabaseHealth) -> DatabaseConfig {
+pub(super) fn effective_config(health: &DatabaseWithInstanceStatuses) -> DatabaseConfig {
     let mut config = health.database.config.clone();
     if let Some((primary, _)) = health.primary() {
         config.parameters.extend(health.parameters_pending_restart(primary));
@@ -25,8 +25,8 @@ pub(super) fn effective_config(health: &DatabaseHealth) -> DatabaseConfig {
 /// Waits until each running instance has loaded the newest configuration.
 pub(super) async fn wait_for_config_reload(
     database: &DatabaseHandle<'_>,
-) -> Result<DatabaseHealth, JobError> {
-    let has_loaded = |health: &DatabaseHealth, node: u32| {
+) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    let has_loaded = |health: &DatabaseWithInstanceStatuses, node: u32| {
         let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
         loaded.is_some_and(|loaded| loaded.revision >= health.database.revision)
             || !matches!(
@@ -34,13 +34,14 @@ pub(super) async fn wait_for_config_reload(
                 PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
             )
     };
-    let have_all_loaded =
-        |health: &DatabaseHealth| Ok(health.instances.keys().all(|node| has_loaded(health, *node)));
+    let have_all_loaded = |health: &DatabaseWithInstanceStatuses| {
+        Ok(health.instances.keys().all(|node| has_loaded(health, *node)))
+    };
     database.wait_until("loaded its parameters", have_all_loaded).await
 }
 
 /// Whether the instance can be expected to stream soon, if it does not yet.
-fn may_stream_soon(health: &DatabaseHealth, node: u32) -> bool {
+fn may_stream_soon(health: &DatabaseWithInstanceStatuses, node: u32) -> bool {
     matches!(health.role(node), PostgresInstanceRole::Starting | PostgresInstanceRole::Standby)
         && health.status(node).is_some_and(|status| status.error.is_none())
 }
@@ -53,11 +54,11 @@ pub(super) struct DatabaseRollingRestart<'a> {
 
 impl DatabaseRollingRestart<'_> {
     /// Restarts the standbys, and then switches over. Returns the health afterwards.
-    pub(super) async fn run(&self) -> Result<DatabaseHealth, JobError> {
+    pub(super) async fn run(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
         self.restart_all().await.map_err(declined_to_failed)
     }
 
-    async fn restart_all(&self) -> Result<DatabaseHealth, JobError> {
+    async fn restart_all(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
         let database = self.database;
         let (primary, standbys) =
             self.primary_and_streaming_standbys("standbys", |_, _| true).await?;
@@ -66,8 +67,9 @@ impl DatabaseRollingRestart<'_> {
         }
         // Restart a standby a second time if it still has pending parameters. A standby can lower a
         // limit such as `max_connections` only after the primary has lowered it.
-        let is_pending =
-            |health: &DatabaseHealth, node| !health.parameters_pending_restart(node).is_empty();
+        let is_pending = |health: &DatabaseWithInstanceStatuses, node| {
+            !health.parameters_pending_restart(node).is_empty()
+        };
         let (_, pending) = self.primary_and_streaming_standbys("pending", is_pending).await?;
         for node in pending {
             self.restart_instance("second restart", node, primary).await?;
@@ -87,15 +89,15 @@ impl DatabaseRollingRestart<'_> {
     async fn primary_and_streaming_standbys(
         &self,
         key: &str,
-        wanted: impl Fn(&DatabaseHealth, u32) -> bool,
+        wanted: impl Fn(&DatabaseWithInstanceStatuses, u32) -> bool,
     ) -> Result<(u32, Vec<u32>), JobError> {
         let choose = async {
             // Wait for the standbys first, because they need a moment to reconnect after the
             // primary has changed.
-            let is_following = |health: &DatabaseHealth, node: &u32| {
+            let is_following = |health: &DatabaseWithInstanceStatuses, node: &u32| {
                 health.has_caught_up(*node) || !may_stream_soon(health, *node)
             };
-            let have_followed = |health: &DatabaseHealth| {
+            let have_followed = |health: &DatabaseWithInstanceStatuses| {
                 ensure_desired_run_state(health, true)?;
                 Ok(health.database.config.active.iter().all(|node| is_following(health, node)))
             };
@@ -155,7 +157,7 @@ impl DatabaseRollingRestart<'_> {
         let clock = database.run.clock();
         let wait = async {
             let deadline_us = clock.cluster_time_us() + RETURN_WAIT_S * 1_000_000;
-            let is_over = |health: &DatabaseHealth| {
+            let is_over = |health: &DatabaseWithInstanceStatuses| {
                 Ok(health.has_caught_up(node) || clock.cluster_time_us() >= deadline_us)
             };
             Ok(database.wait_until("got its standby back", is_over).await?.has_caught_up(node))
@@ -178,7 +180,7 @@ impl DatabaseRollingRestart<'_> {
             return Ok(false);
         }
         db_set::write_changed_fields(database, "take-back", &current, &restored).await?;
-        let is_back = |health: &DatabaseHealth| {
+        let is_back = |health: &DatabaseWithInstanceStatuses| {
             let is_current = |revision| revision >= health.database.revision;
             let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
             let is_up =

@@ -5,7 +5,7 @@ use super::{shared_params, status_advice};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_devices::advice_rule::DeviceAdviceRule;
+use tiebeam_devices::advice_rule::DeviceStatusRemediationRule;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_proto::RpcError;
@@ -74,7 +74,7 @@ fn store_definition(
     stringify_scalars(&mut fields);
     if definition_section(params)? == "advice" {
         status_advice::recommended_action_params(
-            &DeviceAdviceRule::parse(registry, name, &fields)?,
+            &DeviceStatusRemediationRule::parse(registry, name, &fields)?,
             "any",
         )?;
     }

@@ -16,7 +16,7 @@ use tiebeam_devices::device_config::{
 };
 use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
 use tiebeam_devices::probe_protocol::{
-    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeKind,
+    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
@@ -146,7 +146,7 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
     let credentials = run.list_param("credentials");
     let count = addresses.len();
     let logins = registry.credentials_by_names(&credentials);
-    let question = DeviceProbeKind::Discover(credentials);
+    let question = DeviceProbeOperation::Discover(credentials);
     let base = DevicePollRequest {
         question,
         logins,
@@ -203,7 +203,7 @@ async fn devices_with_resolved_ips(
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
     let base = DevicePollRequest {
-        question: DeviceProbeKind::Machine,
+        question: DeviceProbeOperation::Machine,
         timeout_s: ADDRESS_TIMEOUT_S,
         ..DevicePollRequest::default()
     };

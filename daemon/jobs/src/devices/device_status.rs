@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailure;
+use tiebeam_devices::check_result::DeviceHealthCheckReadFailure;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver, SINFO};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
@@ -102,7 +102,7 @@ fn check_params(
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
 /// rather than an empty table.
 fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
+    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceHealthCheckReadFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in reports {

@@ -14,7 +14,7 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -58,7 +58,7 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
         }
     }
     let base = DevicePollRequest {
-        question: DeviceProbeKind::Trust,
+        question: DeviceProbeOperation::Trust,
         timeout_s: POLL_TIMEOUT_S,
         ..DevicePollRequest::default()
     };

@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::inventory::DeviceLineNumbers;
 use tiebeam_devices::registry::{DeviceRegistry, DeviceRegistrySection};
 use tiebeam_proto::RpcError;
@@ -210,7 +210,8 @@ pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, ne
     else {
         return false;
     };
-    let step = if field == "host" { EvacuationStep::Vcenter } else { EvacuationStep::Node };
+    let step =
+        if field == "host" { DeviceEvacuationStep::Vcenter } else { DeviceEvacuationStep::Node };
     (!new.is_null() || hold.undo.contains(&step))
         && state
             .config

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::hostlist::compress_names;
 
 /// Device names, grouped by result and by failure reason.
@@ -27,7 +27,7 @@ impl DeviceResultSummary {
     pub fn add_failures<'a>(
         &mut self,
         name: &str,
-        failures: impl Iterator<Item = &'a DeviceCheckFailure>,
+        failures: impl Iterator<Item = &'a DeviceHealthCheckReadFailure>,
     ) -> bool {
         let mut faults = Vec::new();
         for failure in failures {

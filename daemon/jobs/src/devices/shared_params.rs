@@ -5,7 +5,7 @@ use super::access_rights;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Param, ParamType, Params};
-use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
 use tiebeam_devices::registry::DeviceRegistry;

@@ -13,7 +13,7 @@ use tiebeam_core::device_action::PastDeviceAction;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
-use tiebeam_devices::advice_rule::DeviceAdviceRule;
+use tiebeam_devices::advice_rule::DeviceStatusRemediationRule;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
@@ -28,7 +28,7 @@ const ADVICE_MAX_AGE_S: u64 = 30;
 /// The parameters of the job that an advice rule recommends for a device. Returns `None` if the
 /// rule names no job.
 pub(super) fn recommended_action_params(
-    rule: &DeviceAdviceRule,
+    rule: &DeviceStatusRemediationRule,
     device: &str,
 ) -> Result<Option<(DeviceActionParams, Params)>, RpcError> {
     let Some(job) = &rule.job else { return Ok(None) };
@@ -47,7 +47,7 @@ pub(super) fn recommended_action_params(
 }
 
 /// The device health checks that the advice rules' conditions refer to.
-pub(super) fn checks_used_by_rules(rules: &[DeviceAdviceRule]) -> Vec<DeviceCheckKind> {
+pub(super) fn checks_used_by_rules(rules: &[DeviceStatusRemediationRule]) -> Vec<DeviceCheckKind> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn find_recommending_rule(
     let is_same = |(own, _): (DeviceActionParams, Params)| {
         (own.job, &own.verb_name) == (call.job, &call.verb_name)
     };
-    let advises = |rule: &DeviceAdviceRule| {
+    let advises = |rule: &DeviceStatusRemediationRule| {
         recommended_action_params(rule, &device.target.name).ok().flatten().is_some_and(is_same)
     };
     if !rules.iter().any(advises) {
@@ -97,7 +97,7 @@ pub(super) struct DeviceStatusAdviser<'a> {
     rights: CallerDevicePermits<'a>,
     /// Each advice rule, with two counts of the device actions that the rule recommended: the
     /// successful ones, and the total.
-    rules: Vec<(DeviceAdviceRule, (usize, usize))>,
+    rules: Vec<(DeviceStatusRemediationRule, (usize, usize))>,
 }
 
 impl<'a> DeviceStatusAdviser<'a> {
@@ -110,7 +110,7 @@ impl<'a> DeviceStatusAdviser<'a> {
     ) -> DeviceStatusAdviser<'a> {
         let caller = run.caller_and_time();
         let viewer = run.caller_job_visibility();
-        let counted = |rule: DeviceAdviceRule| {
+        let counted = |rule: DeviceStatusRemediationRule| {
             let record = rule
                 .success_counts(visible.devices.keys().map(|name| state.past_device_actions(name)));
             (rule, record)
@@ -150,7 +150,7 @@ impl<'a> DeviceStatusAdviser<'a> {
     fn add_advice_to_row(
         &self,
         device: &Device,
-        rule: &DeviceAdviceRule,
+        rule: &DeviceStatusRemediationRule,
         (worked, all): (usize, usize),
         row: &mut Value,
     ) {

@@ -53,12 +53,12 @@ macro_rules! stub {
 stub! {
     StubJobEnvironment for JobEnvironment;
     fn clock(&self) -> &dyn JobClock { &DefaultJobEnvironmentStub }
-    fn secrets(&self) -> &dyn SecretsAccess { &DefaultJobEnvironmentStub }
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs { &DefaultJobEnvironmentStub }
     fn history(&self) -> &dyn HistoryAccess { &DefaultJobEnvironmentStub }
     fn cluster(&self) -> &dyn ClusterAccess { &DefaultJobEnvironmentStub }
     fn devices(&self) -> &dyn ProbeAndImageStoreAccess { &DefaultJobEnvironmentStub }
     fn databases(&self) -> &dyn DatabaseAccess { &DefaultJobEnvironmentStub }
-    fn files(&self) -> &dyn BucketFileAccess { &DefaultJobEnvironmentStub }
+    fn files(&self) -> &dyn ReplicatedFileAccessForJobs { &DefaultJobEnvironmentStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
@@ -96,7 +96,7 @@ stub! {
 }
 
 stub! {
-    StubSecrets for SecretsAccess;
+    StubSecrets for CryptoOperationsForJobs;
     fn hash_password(&self, password: String) -> StubFuture<Result<String, JobError>> {
         Box::pin(async { Err(not_provided_error("hash_password")) })
     }
@@ -114,7 +114,7 @@ stub! {
         Err(not_provided_error("derive_secret_plaintext"))
     }
     fn check_certificate(&self, offer: &CertificateCheckRequest)
-        -> Result<CheckedCertificate, JobError>
+        -> Result<ValidatedTlsCertificateChain, JobError>
     {
         Err(not_provided_error("check_certificate"))
     }
@@ -198,7 +198,7 @@ stub! {
 
 stub! {
     StubDatabases for DatabaseAccess;
-    fn health(&self, name: String) -> StubFuture<Option<DatabaseHealth>> {
+    fn health(&self, name: String) -> StubFuture<Option<DatabaseWithInstanceStatuses>> {
         Box::pin(async { None })
     }
     fn query_volume_on_node(&self, node: u32, request: VolumeNodeRequest)
@@ -209,7 +209,7 @@ stub! {
     fn cancel_backup(&self, job: u64, user: String) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("cancel_backup")) })
     }
-    fn propose_failover_step(&self, step: DatabaseStepProposal)
+    fn propose_failover_step(&self, step: DatabaseFailoverStepProposal)
         -> StubFuture<Result<(), JobError>>
     {
         Box::pin(async { Err(not_provided_error("propose_failover_step")) })
@@ -217,7 +217,7 @@ stub! {
 }
 
 stub! {
-    StubFiles for BucketFileAccess;
+    StubFiles for ReplicatedFileAccessForJobs;
     fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileDigestAndSize, JobError>> {
         Box::pin(async { Err(not_provided_error("store_on_majority")) })
     }

@@ -4,7 +4,7 @@ use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, no_locks};
-use tiebeam_core::job_targets::JobTargets;
+use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {

@@ -3,7 +3,7 @@
 use super::shared_params::{self, path_param};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::bucket_files::{self, BucketFile};
+use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, no_precheck};
 
 const PAGE_FILES: usize = 1000;
@@ -40,7 +40,7 @@ pub(crate) static LIST: Job = Job {
     run: |run| Box::pin(async move { Ok(file_list(&run)) }),
 };
 
-fn describe_file(path: &str, file: &BucketFile) -> Value {
+fn describe_file(path: &str, file: &ReplicatedBucketFileMetadata) -> Value {
     json!({"path": path, "sha256": file.sha256, "bytes": file.bytes, "job": file.job})
 }
 

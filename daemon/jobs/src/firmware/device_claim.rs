@@ -11,7 +11,7 @@ use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -44,7 +44,7 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
     };
     if let Some(node) = device.entry.node.filter(serves) {
         run.set_config(&State::node_path(node).child("suspended"), json!(true))?;
-        hold.undo.insert(EvacuationStep::Node);
+        hold.undo.insert(DeviceEvacuationStep::Node);
     }
     set_hold(&run, &device.target.name, hold)?;
     Ok(Value::Null)

@@ -21,7 +21,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
-use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
 
@@ -81,7 +81,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             .memoize("started", wait_for_bmc_idle_and_host_back(&machine, hold, false))
             .await?;
     }
-    let mut undone: Vec<&EvacuationStep> = Vec::new();
+    let mut undone: Vec<&DeviceEvacuationStep> = Vec::new();
     for step in &hold.undo {
         match Box::pin(undo_evacuation_step(&machine, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
@@ -154,7 +154,7 @@ async fn wait_for_bmc_idle_and_host_back(
                     None if was == Some("up") && !machine.probe_status().await?.is_up() => {
                         "it is not up".to_owned()
                     }
-                    None if hold.undo.contains(&EvacuationStep::Node)
+                    None if hold.undo.contains(&DeviceEvacuationStep::Node)
                         && was != Some("off")
                         && is_node_offline(machine) =>
                     {
@@ -184,19 +184,19 @@ fn is_node_offline(machine: &DeviceActionContext<'_>) -> bool {
 /// because the machine has since been taken out of service for another reason.
 async fn undo_evacuation_step(
     machine: &DeviceActionContext<'_>,
-    step: EvacuationStep,
+    step: DeviceEvacuationStep,
 ) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
-        (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
+        (DeviceEvacuationStep::Vcenter, entry) if entry.host.is_some() => {
             machine.memoize("connected", wait_for_vcenter_host(machine, false)).await?;
             out_of_service::set_maintenance_mode(machine, "exit", false).await?;
             machine.memoize("exited", wait_for_vcenter_host(machine, true)).await?;
             Ok(true)
         }
-        (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
+        (DeviceEvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
             slurm_drain::resume_in_slurm(machine).await
         }
-        (EvacuationStep::Node, entry) if entry.node.is_some() => {
+        (DeviceEvacuationStep::Node, entry) if entry.node.is_some() => {
             let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));
             if let Some(at) = flag_path
                 && machine.run.state().config.get(&at).is_some()

@@ -10,7 +10,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 
@@ -46,7 +46,7 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
     let force = run.bool_param("force", false);
     let open = machine.memoize("open", list_clearable_bmc_jobs(&machine, force)).await?;
     let request = (
-        DeviceActionRequest::Update(BmcFirmwareUpdateRequest::ClearQueue { force }),
+        DeviceActionRequest::Update(BmcFirmwareUpdateOperation::ClearQueue { force }),
         EXTERNAL_POLICY,
     );
     let answer = machine.send_at_most_once("clear", request, machine.choose_sender_node()).await?;

@@ -8,14 +8,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
+use tiebeam_devices::check_result::{
+    DeviceCheckFailureKind, DeviceHealthCheckReadFailure, TRIED_AGAIN,
+};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
 };
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{
-    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeKind,
+    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -34,7 +36,7 @@ pub struct BmcSystemAndFirmware {
 impl BmcSystemAndFirmware {
     fn from_report(
         mut report: DeviceCheckReport,
-    ) -> Result<BmcSystemAndFirmware, DeviceCheckFailure> {
+    ) -> Result<BmcSystemAndFirmware, DeviceHealthCheckReadFailure> {
         report.cells.remove(&DeviceCheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both.ok_or_else(|| {
@@ -87,7 +89,7 @@ impl BmcSystemAndFirmware {
 
 /// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
 /// password to the wrong host.
-pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
+pub fn is_permanent_failure(failure: &DeviceHealthCheckReadFailure) -> bool {
     match failure.fault {
         // A closed port is not a permanent failure, because a BMC closes its port while it
         // restarts. Neither is a denied login with a credential that has worked before.
@@ -102,9 +104,9 @@ pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
 pub async fn poll_firmware_status(
     machine: &DeviceActionContext<'_>,
     depth: FirmwarePollDepth,
-) -> Result<Result<BmcSystemAndFirmware, DeviceCheckFailure>, JobError> {
+) -> Result<Result<BmcSystemAndFirmware, DeviceHealthCheckReadFailure>, JobError> {
     Ok(BmcSystemAndFirmware::from_report(
-        machine.probe_once(DeviceProbeKind::Firmware(depth), &[DeviceCheckKind::Bmc]).await?,
+        machine.probe_once(DeviceProbeOperation::Firmware(depth), &[DeviceCheckKind::Bmc]).await?,
     ))
 }
 
@@ -114,7 +116,7 @@ pub async fn poll_fleet_firmware(
     registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<Vec<Result<BmcSystemAndFirmware, String>>, JobError> {
-    let question = DeviceProbeKind::Firmware(FirmwarePollDepth::Full);
+    let question = DeviceProbeOperation::Firmware(FirmwarePollDepth::Full);
     let base = DevicePollRequest {
         timeout_s: question.timeout_s(),
         question,

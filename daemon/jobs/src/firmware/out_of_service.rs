@@ -16,10 +16,10 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::action_request::{DeviceActionRequest, SlurmDrainRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailure;
-use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::check_result::DeviceHealthCheckReadFailure;
+use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::image::images_from_config;
-use tiebeam_devices::probe_protocol::DeviceProbeKind;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 use tiebeam_devices::vcenter::VcenterHost;
 
 /// Number of polls after which a wait that makes no progress is abandoned.
@@ -50,7 +50,7 @@ pub async fn enter_maintenance(
     if !evacuates {
         return machine.memoize("out", async { ensure_update_not_stopped(machine) }).await;
     }
-    if hold.undo.contains(&EvacuationStep::Scheduler) {
+    if hold.undo.contains(&DeviceEvacuationStep::Scheduler) {
         let DeviceRequestResult { sent, message: said, .. } =
             slurm_drain::send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await?;
         decline_if(
@@ -69,7 +69,7 @@ pub async fn enter_maintenance(
             .await?;
     }
     let mut vcenter_message = String::new();
-    if hold.undo.contains(&EvacuationStep::Vcenter) {
+    if hold.undo.contains(&DeviceEvacuationStep::Vcenter) {
         vcenter_message = set_maintenance_mode(machine, "enter", true).await?.message;
     }
     machine
@@ -98,7 +98,7 @@ async fn plan_maintenance_hold(
 ) -> Result<DeviceHold, JobError> {
     let run = machine.run;
     let wait = FirmwarePollTimer::new(machine);
-    let declined = |failure: DeviceCheckFailure| JobError::Declined(failure.why);
+    let declined = |failure: DeviceHealthCheckReadFailure| JobError::Declined(failure.why);
     decline_if(preconditions::hold_refusal_reason(
         &run.environment().latest_state(),
         machine.name(),
@@ -123,7 +123,7 @@ async fn plan_maintenance_hold(
         && machine.device.entry.scheduler.is_some()
         && !slurm_drain::query_slurm_status(machine, 0).await.map_err(declined)?.has_reason
     {
-        undo.insert(EvacuationStep::Scheduler);
+        undo.insert(DeviceEvacuationStep::Scheduler);
     }
     if evacuates
         && poll_vcenter_host(machine)
@@ -132,7 +132,7 @@ async fn plan_maintenance_hold(
             .map_err(declined)?
             .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
     {
-        undo.insert(EvacuationStep::Vcenter);
+        undo.insert(DeviceEvacuationStep::Vcenter);
     }
     let status = machine.probe_status().await?;
     let was = if status.is_up() {
@@ -149,12 +149,13 @@ async fn plan_maintenance_hold(
 /// `host` field.
 pub async fn poll_vcenter_host(
     machine: &DeviceActionContext<'_>,
-) -> Result<Option<Result<VcenterHost, DeviceCheckFailure>>, JobError> {
+) -> Result<Option<Result<VcenterHost, DeviceHealthCheckReadFailure>>, JobError> {
     let Some(host) = &machine.device.entry.host else { return Ok(None) };
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
-    let mut found =
-        vcenter.probe_once(DeviceProbeKind::Hosts(Some(name)), &[DeviceCheckKind::Bmc]).await?;
+    let mut found = vcenter
+        .probe_once(DeviceProbeOperation::Hosts(Some(name)), &[DeviceCheckKind::Bmc])
+        .await?;
     let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }

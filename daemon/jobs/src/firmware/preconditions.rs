@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
@@ -96,7 +96,7 @@ pub async fn unmet_requirements(
         return Ok(BTreeMap::new());
     };
     let base = DevicePollRequest {
-        timeout_s: DeviceProbeKind::Checks.timeout_s(),
+        timeout_s: DeviceProbeOperation::Checks.timeout_s(),
         ..DevicePollRequest::default()
     };
     let probes = probe_requests::collect_status_reports(

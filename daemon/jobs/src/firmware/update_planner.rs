@@ -19,7 +19,7 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Rough estimate of the seconds that one image takes, including the restart.
@@ -274,7 +274,7 @@ async fn warn_of_active_users(
     };
     let devices = Vec::from_iter(devices.iter().filter(is_affected).cloned());
     let base = DevicePollRequest {
-        timeout_s: DeviceProbeKind::Checks.timeout_s(),
+        timeout_s: DeviceProbeOperation::Checks.timeout_s(),
         ..DevicePollRequest::default()
     };
     let found = probe_requests::probe_devices(run, registry, &devices, &base, &|_| {

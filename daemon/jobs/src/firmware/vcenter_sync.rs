@@ -12,7 +12,7 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::{Device, HardwareIdentity};
-use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
@@ -42,7 +42,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let name = shared_params::str_param(run.params(), "vcenter");
     let vcenter = [registry.vcenter_as_device("vcenter", name)?];
-    let question = DeviceProbeKind::Hosts(None);
+    let question = DeviceProbeOperation::Hosts(None);
     let base = DevicePollRequest {
         timeout_s: question.timeout_s(),
         question,

@@ -9,7 +9,7 @@ use super::schedule_config::{SECRETS_KEY, ScheduleConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{ConfigNode, sealed_ciphertext};
+use tiebeam_core::config_tree::{ConfigTreeNode, sealed_ciphertext};
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::saved_plans::is_redacted_secret;
@@ -159,7 +159,7 @@ impl ScheduleDueTimeCache {
 }
 
 fn compute_due_time(
-    entry: &ConfigNode,
+    entry: &ConfigTreeNode,
     after: Time,
     zones: ZoneLookup<'_>,
 ) -> CachedScheduleDueTime {

@@ -4,7 +4,7 @@ use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::config_tree::ConfigTreeNode;
 use tiebeam_core::deferred_jobs::START_WINDOW_S;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -81,7 +81,7 @@ impl ScheduleConfig {
         }
     }
 
-    pub(super) fn from_entry(entry: &ConfigNode) -> Option<ScheduleConfig> {
+    pub(super) fn from_entry(entry: &ConfigTreeNode) -> Option<ScheduleConfig> {
         serde_json::from_value(entry.to_redacted_value()).ok()
     }
 

@@ -1,6 +1,6 @@
 //! The ConfD-compatible jobs on data volumes, which are the directories that hold databases.
 
-use crate::data_volumes::{self, VolumeOperationClient, ignored_legacy_param};
+use crate::data_volumes::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -8,9 +8,11 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_databases::database_config::{self, DataVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION};
+use tiebeam_databases::database_config::{
+    self, DatabaseVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION,
+};
 use tiebeam_databases::size_units::format_size;
-use tiebeam_databases::volume_node_requests::{DatabaseNodeResources, VolumeOperation};
+use tiebeam_databases::volume_node_requests::{DatabasePlacementNodeFacts, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
@@ -177,7 +179,7 @@ fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {
     )
 }
 
-fn describe_volume(run: &Run, name: &str, volume: &DataVolumeConfig) -> Value {
+fn describe_volume(run: &Run, name: &str, volume: &DatabaseVolumeConfig) -> Value {
     let is_whole = volume.nodes.iter().all(|node| data_volumes::is_online(run, *node));
     json!({
         "id": volume.id.to_string(),
@@ -193,7 +195,7 @@ fn describe_volume(run: &Run, name: &str, volume: &DataVolumeConfig) -> Value {
     })
 }
 
-fn build_volume_set_job(name: &str, entry: Option<&DataVolumeConfig>) -> ChildJobRequest {
+fn build_volume_set_job(name: &str, entry: Option<&DatabaseVolumeConfig>) -> ChildJobRequest {
     let params = json!({"vname": name, "entry": entry});
     ChildJobRequest::for_config_write(SET.declaration.name, params, &ChildJobOptions::default())
 }
@@ -201,7 +203,7 @@ fn build_volume_set_job(name: &str, entry: Option<&DataVolumeConfig>) -> ChildJo
 async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     let name = run.str_param("name").unwrap_or_default();
     let disk = run.str_param("disk").unwrap_or_default();
-    let requester = VolumeOperationClient { run: &run, disk, volume: name };
+    let requester = DataVolumeNodeRequestSender { run: &run, disk, volume: name };
     let volume = run.memoize_across_reruns("volume", plan_new_volume_config(&requester)).await?;
     data_volumes::warn_about_ignored_params(&run, CREATE.declaration.params);
     if volume.redundancy == 1 && volume.nodes.len() > 1 {
@@ -218,8 +220,8 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
 }
 
 async fn plan_new_volume_config(
-    requester: &VolumeOperationClient<'_>,
-) -> Result<DataVolumeConfig, JobError> {
+    requester: &DataVolumeNodeRequestSender<'_>,
+) -> Result<DatabaseVolumeConfig, JobError> {
     let run = requester.run;
     let state = run.state();
     check_volume_name(&state, run.params())?;
@@ -234,7 +236,7 @@ async fn plan_new_volume_config(
     }
     for node in &nodes {
         let inspect = VolumeOperation::Inspect { ports: Vec::new() };
-        let found: DatabaseNodeResources = requester.query(*node, inspect).await?;
+        let found: DatabasePlacementNodeFacts = requester.query(*node, inspect).await?;
         if found.free_bytes < size {
             let why = format!(
                 "`size` is {}, and the disk {} has {} free: lower it, or free some space",
@@ -246,7 +248,7 @@ async fn plan_new_volume_config(
         }
     }
     let ids = database_config::volumes(&state).into_values().map(|volume| volume.id + 1);
-    Ok(DataVolumeConfig {
+    Ok(DatabaseVolumeConfig {
         id: ids.max().unwrap_or(0),
         disk: requester.disk.to_owned(),
         size: format_size(size),
@@ -271,15 +273,16 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let (name, volume) = data_volumes::find_volume(&state, run.params(), FIELDS)?;
     decline_if_volume_has_database(&state, &name)?;
-    let requester = VolumeOperationClient { run: &run, disk: &volume.disk, volume: &name };
+    let requester = DataVolumeNodeRequestSender { run: &run, disk: &volume.disk, volume: &name };
     let with_directory = async {
         let mut nodes = Vec::new();
         // Inspect every member, because a database may have created the volume's directory on nodes
         // that the volume's config does not list.
         for node in state.members.keys() {
             let inspect = VolumeOperation::Inspect { ports: Vec::new() };
-            let found = requester.query::<DatabaseNodeResources>(*node, inspect).await;
-            let Ok(DatabaseNodeResources { entries: Some(entries), directory, .. }) = found else {
+            let found = requester.query::<DatabasePlacementNodeFacts>(*node, inspect).await;
+            let Ok(DatabasePlacementNodeFacts { entries: Some(entries), directory, .. }) = found
+            else {
                 continue;
             };
             if let Some(entry) = entries.first() {

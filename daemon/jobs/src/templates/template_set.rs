@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::templates::{SECTION, Template, TemplateFile, all_templates};
+use tiebeam_core::templates::{NodeConfigFileTemplate, SECTION, Template, all_templates};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -93,13 +93,13 @@ pub(crate) static REMOVE: Job = Job {
     },
 };
 
-fn parse_template_file(path: &str, given: &Value) -> Result<TemplateFile, String> {
+fn parse_template_file(path: &str, given: &Value) -> Result<NodeConfigFileTemplate, String> {
     let is_plain =
         |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
         return Err("give an absolute path without `.` and `..`".to_owned());
     }
-    let file = TemplateFile::deserialize(given)
+    let file = NodeConfigFileTemplate::deserialize(given)
         .map_err(|_| "give `text`, and perhaps `owner`, `group` and `mode`, each as a string")?;
     if file.mode.is_some() && file.mode_bits().is_none() {
         return Err("`mode` is octal, from \"0000\" to \"0777\"".to_owned());
@@ -114,7 +114,7 @@ fn parse_template_file(path: &str, given: &Value) -> Result<TemplateFile, String
 /// compiling evaluates constants and can take minutes. The parser runs on its own thread, because a
 /// long expression needs a deep stack.
 fn check_syntax(template: &Template) -> Result<(), RpcError> {
-    let parse = |(path, file): (&String, &TemplateFile)| {
+    let parse = |(path, file): (&String, &NodeConfigFileTemplate)| {
         minijinja::machinery::parse(&file.text, path, Default::default()).map(drop).map_err(
             |error| {
                 let line = error.line().unwrap_or(1);
@@ -130,7 +130,9 @@ fn check_syntax(template: &Template) -> Result<(), RpcError> {
     parsed.map_err(|why| RpcError::invalid("files", why))
 }
 
-fn parse_files_param(params: &Params) -> Result<BTreeMap<String, TemplateFile>, RpcError> {
+fn parse_files_param(
+    params: &Params,
+) -> Result<BTreeMap<String, NodeConfigFileTemplate>, RpcError> {
     let given = params.get("files").and_then(Value::as_object);
     let given = given.filter(|files| (1..=FILES_MAX).contains(&files.len()));
     let parse = |(path, file): (&String, &Value)| match parse_template_file(path, file) {

@@ -3,11 +3,11 @@
 use crate::CommandRequest;
 use crate::environment_traits::stub;
 use crate::environment_traits::{
-    CertificateCheckRequest, CheckedCertificate, ChildJobRequest, DerivedSecretHashAndNonce,
-    SealedSecret, SupportArchiveRequest, WrittenSupportArchive,
+    CertificateCheckRequest, ChildJobRequest, DerivedSecretHashAndNonce, SealedSecret,
+    SupportArchiveRequest, ValidatedTlsCertificateChain, WrittenSupportArchive,
 };
 use crate::environment_traits::{
-    ClusterAccess, HistoryAccess, JobClock, ProbeAndImageStoreAccess, SecretsAccess,
+    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock, ProbeAndImageStoreAccess,
 };
 use crate::error::JobError;
 use crate::reader::{
@@ -25,7 +25,7 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
+    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -142,7 +142,7 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
         self
     }
 
-    fn secrets(&self) -> &dyn SecretsAccess {
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
         self
     }
 
@@ -259,13 +259,13 @@ impl stub::StubSecrets for FakeJobEnvironment {
     fn check_certificate(
         &self,
         offer: &CertificateCheckRequest,
-    ) -> Result<CheckedCertificate, JobError> {
+    ) -> Result<ValidatedTlsCertificateChain, JobError> {
         if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
             return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
         }
         let warnings = vec!["it expires soon".to_owned()];
         let chain = offer.cert.clone();
-        Ok(CheckedCertificate { facts: json!({"subject": "CN=x"}), warnings, chain })
+        Ok(ValidatedTlsCertificateChain { facts: json!({"subject": "CN=x"}), warnings, chain })
     }
 
     fn certificates(&self) -> Value {
@@ -361,7 +361,7 @@ impl stub::StubDevices for FakeJobEnvironment {
         survey: DevicePollRequest,
     ) -> BoxFuture<'static, DevicePollResult> {
         self.clock_s.fetch_add(1, Relaxed);
-        if survey.question == DeviceProbeKind::Machine {
+        if survey.question == DeviceProbeOperation::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
         }
         let next = self.findings.lock().unwrap().pop_front();

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::config_tree::ConfigTreeNode;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
@@ -117,7 +117,7 @@ fn find_user_by_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
     let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
     let has_id =
-        |user: &ConfigNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
+        |user: &ConfigTreeNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 

@@ -1,7 +1,7 @@
 //! Performs the actions that the agent's rules have chosen, on the server and its directory.
 
 use super::PostgresAgent;
-use crate::agent_stdio::AgentDaemonPipes;
+use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::copy_from_primary::StandbyResync;
 use crate::instance_directory::remove_tree;
@@ -13,9 +13,10 @@ use crate::wal_archiver::{self, WalSegmentArchiveAction};
 use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation, ReplicationSettings,
+    OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation,
+    PostgresReplicationSettings,
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
@@ -28,8 +29,8 @@ impl PostgresAgent {
     pub(super) fn perform_action(
         &mut self,
         action: &PostgresAgentAction,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         match action {
             PostgresAgentAction::InstallSeed => {
@@ -89,8 +90,8 @@ impl PostgresAgent {
 
     fn rewind_to_primary(
         &mut self,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         let result = self.standby_resync_context(input).rewind(pipes);
         match &result {
@@ -103,9 +104,9 @@ impl PostgresAgent {
 
     fn start_server(
         &mut self,
-        settings: &ReplicationSettings,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
+        settings: &PostgresReplicationSettings,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
@@ -146,7 +147,10 @@ impl PostgresAgent {
         }
     }
 
-    fn standby_resync_context<'a>(&'a self, input: &'a PostgresAgentInput) -> StandbyResync<'a> {
+    fn standby_resync_context<'a>(
+        &'a self,
+        input: &'a PostgresAgentDesiredStateMessage,
+    ) -> StandbyResync<'a> {
         StandbyResync { directory: &self.directory, programs: &self.programs, input }
     }
 
@@ -159,8 +163,8 @@ impl PostgresAgent {
 
     pub(super) fn apply_replication_settings(
         &mut self,
-        input: &PostgresAgentInput,
-        settings: ReplicationSettings,
+        input: &PostgresAgentDesiredStateMessage,
+        settings: PostgresReplicationSettings,
     ) -> Result<(), String> {
         self.write_config(input, settings, WalSegmentArchiveAction::for_input(input))
     }
@@ -169,7 +173,7 @@ impl PostgresAgent {
     fn select_major_version(
         &mut self,
         version: u32,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
     ) -> Result<(), String> {
         if version != self.version {
             self.programs = PostgresPrograms::find(&input.settings, version)?;
@@ -183,7 +187,7 @@ impl PostgresAgent {
     /// For `db_stop`, this writes a final commit, so that the archive can be restored up to the
     /// time of the stop. For a switchover, it suspends archiving, so that a slow backup store
     /// causes no delay. The next primary archives the remaining WAL.
-    fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentInput) {
+    fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentDesiredStateMessage) {
         if !matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..))) {
             return;
         }
@@ -198,8 +202,8 @@ impl PostgresAgent {
 
     fn write_config(
         &mut self,
-        input: &PostgresAgentInput,
-        settings: ReplicationSettings,
+        input: &PostgresAgentDesiredStateMessage,
+        settings: PostgresReplicationSettings,
         archive_mode: WalSegmentArchiveAction,
     ) -> Result<(), String> {
         if server_config::write_config(&self.directory, input, &settings, &archive_mode)? {
@@ -220,7 +224,7 @@ impl PostgresAgent {
     fn start_checkpoint(
         &mut self,
         generation: u64,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
     ) -> Result<(), String> {
         self.cancel_checkpoint();
         let mut command = local_psql_command(&self.programs, &self.directory.sockets, input.port);
@@ -234,7 +238,11 @@ impl PostgresAgent {
 
     /// Runs a checkpoint before the server is stopped. The checkpoint shortens the shutdown, and
     /// makes a standby record its final WAL position, which `pg_rewind` needs.
-    fn checkpoint_before_stop(&mut self, input: &PostgresAgentInput, pipes: &mut AgentDaemonPipes) {
+    fn checkpoint_before_stop(
+        &mut self,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
+    ) {
         if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
             return;
         }
@@ -247,7 +255,11 @@ impl PostgresAgent {
         }
     }
 
-    fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
+    fn stop_server(
+        &mut self,
+        is_fast: bool,
+        pipes: &mut PostgresAgentStdioChannels,
+    ) -> Result<(), String> {
         self.close_sessions();
         let stopped = self.server.stop(is_fast, &mut || pipes.wait_with_heartbeat());
         let _ = self.segment_copy.take().map(std::thread::JoinHandle::join);
@@ -257,8 +269,8 @@ impl PostgresAgent {
     fn rebuild_from_primary(
         &mut self,
         disposal: OldDataDirectoryPolicy,
-        input: &PostgresAgentInput,
-        pipes: &mut AgentDaemonPipes,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(input.version, input)?;

@@ -6,25 +6,25 @@
 
 mod actions;
 
-use crate::agent_stdio::AgentDaemonPipes;
-use crate::copy_from_primary::PrimaryReadinessCheck;
-use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
+use crate::agent_stdio::PostgresAgentStdioChannels;
+use crate::copy_from_primary::PrimaryReadyForResyncCheck;
+use crate::disk_monitor::{ANSWER_TIMEOUT, PostgresDiskHealthMonitor};
 use crate::instance_directory::{PostgresInstanceDirectory, disk_path, remove_tree};
 use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
 use crate::server_log::{PostgresLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
-use crate::{control_file, server_config, system_user, timeline_files};
+use crate::{control_file, database_os_user, server_config, timeline_files};
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{
-    PostgresAgentInput, PostgresInstanceRole, PostgresInstanceStatus,
+    PostgresAgentDesiredStateMessage, PostgresInstanceRole, PostgresInstanceStatus,
 };
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    PostgresAgentAction, PostgresAgentObservation, PostgresServerState,
-    PrimaryReadinessCheckResult, ReplicationSettings, RequestedPostgresCheckpoint,
+    PostgresAgentAction, PostgresAgentObservation, PostgresReplicationSettings,
+    PostgresServerState, PrimaryReadinessCheckResult, RequestedPostgresCheckpoint,
 };
 use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
 
@@ -50,7 +50,7 @@ struct PostgresAgent {
     /// Whether the agent's ordinary SQL session was lost since the server started. The server may
     /// be at `max_connections`, so the agent then uses a replication connection.
     has_session_ended: bool,
-    settings: ReplicationSettings,
+    settings: PostgresReplicationSettings,
     /// The revision of the database's configuration that this agent last wrote to
     /// `postgresql.conf`.
     written_revision: Option<u64>,
@@ -60,9 +60,9 @@ struct PostgresAgent {
     /// The generation number of the last requested checkpoint, and the `psql` process that executes
     /// it. The process is `None` once the checkpoint is done.
     checkpoint: Option<(u64, Option<Child>)>,
-    primary_check: PrimaryReadinessCheck,
+    primary_check: PrimaryReadyForResyncCheck,
     ready_primary: Option<PrimaryReadinessCheckResult>,
-    disk: InstanceDiskMonitor,
+    disk: PostgresDiskHealthMonitor,
     log_offset: PostgresLogOffset,
     /// The error of the last action, if it failed.
     action_error: Option<String>,
@@ -79,7 +79,7 @@ struct PostgresAgent {
 }
 
 pub(crate) fn run_agent() -> Result<(), String> {
-    let mut pipes = AgentDaemonPipes::open()?;
+    let mut pipes = PostgresAgentStdioChannels::open()?;
     let mut agent = loop {
         let error = match PostgresAgent::open(&pipes.input) {
             Ok(agent) => break agent,
@@ -124,9 +124,9 @@ pub(crate) fn run_agent() -> Result<(), String> {
 }
 
 impl PostgresAgent {
-    fn open(input: &PostgresAgentInput) -> Result<PostgresAgent, String> {
-        let user = system_user::database_user(&input.settings)?;
-        system_user::become_user(&user)?;
+    fn open(input: &PostgresAgentDesiredStateMessage) -> Result<PostgresAgent, String> {
+        let user = database_os_user::database_user(&input.settings)?;
+        database_os_user::become_user(&user)?;
         let programs = PostgresPrograms::find(&input.settings, input.version)?;
         let disk = disk_path(&input.settings, &input.disk)?;
         let directory = PostgresInstanceDirectory::lock(&disk, &input.volume, &input.directory)?;
@@ -145,9 +145,9 @@ impl PostgresAgent {
             archive_mode: None,
             archiver: WalArchiverMonitor::default(),
             checkpoint: None,
-            primary_check: PrimaryReadinessCheck::default(),
+            primary_check: PrimaryReadyForResyncCheck::default(),
             ready_primary: None,
-            disk: InstanceDiskMonitor::start(directory.root.clone()),
+            disk: PostgresDiskHealthMonitor::start(directory.root.clone()),
             log_offset: PostgresLogOffset::at_end(&directory.logs),
             action_error: None,
             unanswered_since: None,
@@ -167,7 +167,7 @@ impl PostgresAgent {
     }
 
     /// Polls once, and returns whether an action was performed.
-    fn step(&mut self, pipes: &mut AgentDaemonPipes) -> bool {
+    fn step(&mut self, pipes: &mut PostgresAgentStdioChannels) -> bool {
         let input = pipes.input.clone();
         let seen = self.observe(&input, pipes.received);
         let action = self.rules.next_action(&input.spec, &seen);
@@ -231,7 +231,11 @@ impl PostgresAgent {
 
     /// Rewrites the server's configuration after changes that do not affect its role, such as new
     /// parameters or a new address of the primary.
-    fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &PostgresAgentObservation) {
+    fn refresh_config(
+        &mut self,
+        input: &PostgresAgentDesiredStateMessage,
+        seen: &PostgresAgentObservation,
+    ) {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
@@ -252,7 +256,7 @@ impl PostgresAgent {
 
     fn observe(
         &mut self,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
         received: Instant,
     ) -> PostgresAgentObservation {
         let checkpoint = self.poll_checkpoint();
@@ -295,7 +299,7 @@ impl PostgresAgent {
         Some(RequestedPostgresCheckpoint { generation: *generation, is_done: psql.is_none() })
     }
 
-    fn poll_server(&mut self, input: &PostgresAgentInput) -> PostgresServerState {
+    fn poll_server(&mut self, input: &PostgresAgentDesiredStateMessage) -> PostgresServerState {
         if self.server.running_pid().is_none() {
             self.close_sessions();
             return PostgresServerState::Stopped;
@@ -351,7 +355,7 @@ impl PostgresAgent {
 
     fn status(
         &mut self,
-        input: &PostgresAgentInput,
+        input: &PostgresAgentDesiredStateMessage,
         seen: &PostgresAgentObservation,
     ) -> PostgresInstanceStatus {
         let status = self.rules.status(&input.spec, seen);

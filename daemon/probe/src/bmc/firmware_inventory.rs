@@ -4,11 +4,11 @@ use super::redfish::{
     allowed_parameter_values, collection_member_paths, get_linked_resource, read_collection,
 };
 use super::redfish_client::RedfishClient;
-use super::update_service::BmcUpdateService;
+use super::update_service_discovery::BmcUpdateService;
 use super::{image_upload, redfish_tasks};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceHealthCheckReadFailure, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth, resource_id,
@@ -24,7 +24,7 @@ pub async fn read_inventory(
     (path, system): (&str, &Value),
     described: &mut BmcSystem,
     depth: &FirmwarePollDepth,
-) -> Result<BmcFirmwareInventory, DeviceCheckFailure> {
+) -> Result<BmcFirmwareInventory, DeviceHealthCheckReadFailure> {
     let mut found = BmcFirmwareInventory::default();
     let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     if let FirmwarePollDepth::Watch(Some(own)) = depth {
@@ -60,7 +60,7 @@ async fn read_update_preconditions(
     client: &mut RedfishClient<'_>,
     bmc: &mut BmcUpdateService<'_>,
     found: &mut BmcFirmwareInventory,
-) -> Result<(), DeviceCheckFailure> {
+) -> Result<(), DeviceHealthCheckReadFailure> {
     let all_chassis = bmc.read_enclosure_and_list_chassis(client).await?;
     let profile = bmc.vendor_profile();
     let protocols =
@@ -98,7 +98,7 @@ async fn read_update_preconditions(
 async fn read_installed_firmware(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
-) -> Result<Vec<(String, Value)>, DeviceCheckFailure> {
+) -> Result<Vec<(String, Value)>, DeviceHealthCheckReadFailure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
     let mut listed = Vec::new();
     if let Some(path) = list["@odata.id"].as_str()
@@ -156,7 +156,7 @@ fn has_critical_health(part: &Value) -> bool {
 async fn find_failed_power_supply(
     client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
-) -> Result<Option<String>, DeviceCheckFailure> {
+) -> Result<Option<String>, DeviceHealthCheckReadFailure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = get_linked_resource(client, &chassis["Power"]).await?;

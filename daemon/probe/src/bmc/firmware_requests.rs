@@ -3,14 +3,16 @@
 
 use super::redfish::allowed_parameter_values;
 use super::redfish_client::{RedfishClient, RedfishRequestBody, header_value, location_path};
-use super::update_service::BmcUpdateService;
+use super::update_service_discovery::BmcUpdateService;
 use super::{image_upload, redfish_tasks};
 use crate::action_deadline;
 use http::{Method, Response};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse};
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse};
+use tiebeam_devices::check_result::{
+    DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
+};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
@@ -25,7 +27,7 @@ pub enum PreparedBmcRequest {
     Delete(String),
 }
 
-pub fn action_not_offered_error() -> DeviceCheckFailure {
+pub fn action_not_offered_error() -> DeviceHealthCheckReadFailure {
     DeviceCheckFailureKind::Refused.into_failure("the BMC offers no such action")
 }
 
@@ -33,19 +35,19 @@ pub fn action_not_offered_error() -> DeviceCheckFailure {
 pub async fn send_update_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
-    update: &BmcFirmwareUpdateRequest,
-) -> Result<BmcFirmwareUpdateResponse, DeviceCheckFailure> {
+    update: &BmcFirmwareUpdateOperation,
+) -> Result<BmcFirmwareUpdateResponse, DeviceHealthCheckReadFailure> {
     let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     bmc.read_manager(client).await?;
     let request = match update {
-        BmcFirmwareUpdateRequest::Fetch { url, item, at_once } => {
+        BmcFirmwareUpdateOperation::Fetch { url, item, at_once } => {
             build_simple_update_request(client, &bmc, url, item, *at_once).await?
         }
-        BmcFirmwareUpdateRequest::Upload(upload) => {
+        BmcFirmwareUpdateOperation::Upload(upload) => {
             image_upload::build_upload_request(client, &bmc, upload).await?
         }
-        BmcFirmwareUpdateRequest::RestartBmc => build_bmc_restart_request(client, &bmc).await?,
-        BmcFirmwareUpdateRequest::Withdraw { task } => {
+        BmcFirmwareUpdateOperation::RestartBmc => build_bmc_restart_request(client, &bmc).await?,
+        BmcFirmwareUpdateOperation::Withdraw { task } => {
             let phase = redfish_tasks::read_task(client, &bmc, task).await?.map(|task| task.phase);
             if phase != Some(BmcTaskPhase::Staged) {
                 return Err(DeviceCheckFailureKind::Refused
@@ -53,7 +55,7 @@ pub async fn send_update_request(
             }
             PreparedBmcRequest::Delete(task.clone())
         }
-        BmcFirmwareUpdateRequest::ClearQueue { force } => {
+        BmcFirmwareUpdateOperation::ClearQueue { force } => {
             let action = bmc
                 .vendor_profile()
                 .build_clear_job_queue_request(bmc.vendor_detection_resources(), *force);
@@ -95,7 +97,7 @@ pub async fn build_target_parameters(
     bmc: &BmcUpdateService<'_>,
     item_path: &str,
     is_upload: bool,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, DeviceHealthCheckReadFailure> {
     let transfer = FirmwareTransferInputs {
         resources: bmc.vendor_detection_resources(),
         item_path,
@@ -129,7 +131,7 @@ async fn build_simple_update_request(
     url: &str,
     item: &str,
     at_once: bool,
-) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcRequest, DeviceHealthCheckReadFailure> {
     let action = bmc.simple_update_action();
     let components = allowed_parameter_values(client, action, "UpdateComponent").await?;
     let mut body = if components.is_empty() {
@@ -160,7 +162,7 @@ async fn build_simple_update_request(
 async fn build_bmc_restart_request(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
-) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcRequest, DeviceHealthCheckReadFailure> {
     let action = &bmc.manager["Actions"]["#Manager.Reset"];
     let listed = allowed_parameter_values(client, action, "ResetType").await?;
     let is_graceful = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");

@@ -5,14 +5,16 @@ use super::firmware_requests::{
     PreparedBmcRequest, action_not_offered_error, build_target_parameters,
 };
 use super::redfish_client::{RedfishClient, RedfishRequestBody};
-use super::update_service::BmcUpdateService;
+use super::update_service_discovery::BmcUpdateService;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::BmcImageUploadRequest;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
+use tiebeam_devices::check_result::{
+    DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
+};
 use tiebeam_devices::device_selector::json_array_strings;
 use tokio::io::AsyncReadExt;
 
@@ -32,7 +34,7 @@ pub async fn build_upload_request(
     client: &mut RedfishClient<'_>,
     bmc: &BmcUpdateService<'_>,
     upload: &BmcImageUploadRequest,
-) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcRequest, DeviceHealthCheckReadFailure> {
     let service = &bmc.service;
     let max_bytes = service["MaxImageSizeBytes"].as_u64();
     if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
@@ -75,7 +77,7 @@ async fn streamed_file_payload(
     upload: &BmcImageUploadRequest,
     kind: String,
     (before, after): (String, String),
-) -> Result<RedfishRequestBody, DeviceCheckFailure> {
+) -> Result<RedfishRequestBody, DeviceHealthCheckReadFailure> {
     let lacking =
         || DeviceCheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;

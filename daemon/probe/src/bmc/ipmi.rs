@@ -11,7 +11,7 @@ use crate::{action_deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tokio::net::UdpSocket;
@@ -26,7 +26,7 @@ const CIPHERS: [u8; 2] = [17, 3];
 const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.
-pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
+pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceHealthCheckReadFailure> {
     with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
@@ -46,7 +46,7 @@ pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFa
 /// Performs one BMC operation over IPMI.
 pub async fn run_operation(
     mut conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
     if !conversation.login.ipmi {
         return Err(
             DeviceCheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
@@ -87,7 +87,7 @@ async fn run_ipmitool(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
     args: &[&str],
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
     let BmcOperationContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
@@ -107,7 +107,7 @@ async fn run_ipmitool(
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power_state(
     conversation: &mut BmcOperationContext<'_>,
-) -> Result<(u8, PowerRequest), DeviceCheckFailure> {
+) -> Result<(u8, PowerRequest), DeviceHealthCheckReadFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
         conversation.target.pins.cipher.filter(|_| conversation.operation != BmcOperation::Trust);
@@ -190,7 +190,7 @@ impl IpmiLoginFailure {
 async fn read_identity(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
-) -> Result<HardwareIdentity, DeviceCheckFailure> {
+) -> Result<HardwareIdentity, DeviceHealthCheckReadFailure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {

@@ -10,7 +10,7 @@ mod redfish;
 mod redfish_client;
 mod redfish_tasks;
 pub mod tls;
-mod update_service;
+mod update_service_discovery;
 
 use crate::concurrency_limits::with_socket_permit;
 use crate::result_cache::lock_ignoring_poison;
@@ -22,10 +22,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, PowerRequest,
+    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, PowerRequest,
 };
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
 };
 use tiebeam_devices::device_config::{
     BmcConnectionSettings, BmcProtocol, DeviceConnectionTarget, DeviceTrustPins,
@@ -51,7 +51,7 @@ struct BmcLoginState {
     needs_session: bool,
     /// The time at which the BMC last failed to respond. Queued requests for its other systems fail
     /// immediately instead of timing out again.
-    last_timeout: Option<(Instant, DeviceCheckFailure)>,
+    last_timeout: Option<(Instant, DeviceHealthCheckReadFailure)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum BmcOperation<'a> {
     /// Reads the machine's status and firmware inventory.
     Inventory(&'a FirmwarePollDepth),
     /// Verifies the machine's identity and sends one firmware update request.
-    Update(&'a BmcFirmwareUpdateRequest),
+    Update(&'a BmcFirmwareUpdateOperation),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -104,7 +104,7 @@ impl BmcOperationContext<'_> {
     }
 
     /// Fails while the credential is paused after a denial.
-    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceCheckFailure> {
+    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceHealthCheckReadFailure> {
         let pause_max = match self.operation {
             BmcOperation::Switch { to: PowerRequest::On, .. } => PAUSE_BEFORE_ON,
             _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
@@ -114,7 +114,7 @@ impl BmcOperationContext<'_> {
 
     /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
     /// on the wrong machine would be misleading.
-    fn check_identity(&self, system: &BmcSystem) -> Result<(), DeviceCheckFailure> {
+    fn check_identity(&self, system: &BmcSystem) -> Result<(), DeviceHealthCheckReadFailure> {
         let other = self.target.is.describe_mismatch(&system.is);
         other.map_or(Ok(()), |why| {
             Err(DeviceCheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
@@ -125,7 +125,7 @@ impl BmcOperationContext<'_> {
 /// Resolves the BMC's socket address.
 pub async fn resolve_address(
     bmc: &BmcConnectionSettings,
-) -> Result<SocketAddr, DeviceCheckFailure> {
+) -> Result<SocketAddr, DeviceHealthCheckReadFailure> {
     net::resolve_first_address(
         &bmc.address.host,
         bmc.address.port.unwrap_or(bmc.kind.default_port()),
@@ -150,7 +150,7 @@ pub async fn run_operation(
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     operation: BmcOperation<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
     let bmc = target
         .bmc
         .as_ref()

@@ -2,7 +2,7 @@
 //! comes from the BMC's own links, because vendors name their systems differently.
 
 use super::redfish_client::RedfishClient;
-use super::update_service::BmcUpdateService;
+use super::update_service_discovery::BmcUpdateService;
 use super::{
     BmcOperation, BmcOperationContext, BmcOperationReport, firmware_inventory, firmware_requests,
     redfish_tasks,
@@ -11,7 +11,7 @@ use crate::action_deadline;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
+    self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
 };
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::device_selector::json_array_strings;
@@ -32,7 +32,7 @@ const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 
 /// Performs one BMC operation over Redfish.
 pub async fn run_operation(
     conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
         BmcOperation::Discover => discover_systems(&mut client).await,
@@ -46,7 +46,7 @@ pub async fn run_operation(
 
 async fn discover_systems(
     client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
     let mut report = BmcOperationReport::default();
     for path in list_systems(client).await? {
         let resource = read_system(client, &path).await?;
@@ -58,7 +58,7 @@ async fn discover_systems(
 
 async fn run_system_operation(
     client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
     let (path, resource) = find_system(client).await?;
     let mut system = parse_system(&path, &resource);
     client.conversation.check_identity(&system)?;
@@ -109,7 +109,7 @@ async fn run_system_operation(
 async fn find_running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Option<String>, DeviceCheckFailure> {
+) -> Result<Option<String>, DeviceHealthCheckReadFailure> {
     let bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     for (task, resource) in redfish_tasks::list_update_tasks(client, &bmc).await? {
         let state = resource["TaskState"].as_str().unwrap_or_default();
@@ -125,7 +125,7 @@ async fn find_running_update_task(
 /// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.
 async fn find_system(
     client: &mut RedfishClient<'_>,
-) -> Result<(String, Value), DeviceCheckFailure> {
+) -> Result<(String, Value), DeviceHealthCheckReadFailure> {
     let BmcOperationContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
     if let Some(path) = target.pins.system.as_ref().filter(is_selected)
@@ -145,7 +145,7 @@ async fn find_system(
 async fn read_system(
     client: &mut RedfishClient<'_>,
     path: &str,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, DeviceHealthCheckReadFailure> {
     let resource = Some(client.get(path).await?).filter(Value::is_object);
     resource.ok_or_else(|| {
         DeviceCheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
@@ -154,7 +154,9 @@ async fn read_system(
 
 /// The paths of the BMC's Redfish systems. If the BMC lists no systems, returns the path of its
 /// enclosure chassis instead.
-async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, DeviceCheckFailure> {
+async fn list_systems(
+    client: &mut RedfishClient<'_>,
+) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.
     let answer = client.get_unauthenticated(ROOT).await?;
@@ -183,7 +185,7 @@ async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, Dev
 pub async fn get_linked_resource(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, DeviceHealthCheckReadFailure> {
     let Some(path) = link["@odata.id"].as_str() else { return Ok(Value::Null) };
     client.get(path).await
 }
@@ -192,7 +194,7 @@ pub async fn get_linked_resource(
 pub async fn collection_member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
     let entries = read_collection(client, link).await?;
     let paths =
         Vec::from_iter(entries.iter().filter_map(|entry| sanitized_string(&entry["@odata.id"])));
@@ -207,7 +209,7 @@ pub async fn collection_member_paths(
 pub async fn read_collection(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<Value>, DeviceCheckFailure> {
+) -> Result<Vec<Value>, DeviceHealthCheckReadFailure> {
     let mut entries = Vec::new();
     let mut pages = Vec::new();
     let mut next = link["@odata.id"].as_str().map(str::to_owned);
@@ -269,7 +271,7 @@ fn system_reset_action(system: &Value) -> &Value {
 async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
     allowed_parameter_values(client, system_reset_action(system), "ResetType").await
 }
 
@@ -279,7 +281,7 @@ pub async fn allowed_parameter_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
     name: &str,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
     let mut allowed = action[format!("{name}@Redfish.AllowableValues")].clone();
     if let (Value::Null, Some(path)) = (&allowed, action["@Redfish.ActionInfo"].as_str()) {
         let about = client.get(path).await?;
@@ -296,7 +298,7 @@ async fn send_power_request(
     system: &Value,
     to: PowerRequest,
     needed_s: u64,
-) -> Result<String, DeviceCheckFailure> {
+) -> Result<String, DeviceHealthCheckReadFailure> {
     let Some(target_url) = system_reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {

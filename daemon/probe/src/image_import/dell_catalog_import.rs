@@ -1,7 +1,7 @@
 //! Imports the packages that a Dell catalog lists. Each file is verified against the catalog. A
 //! file that fails is rejected without affecting the others.
 
-use super::image_source::ImageSource;
+use super::image_source::FirmwareImportSource;
 use super::{add_image, catalog_xml, split_path, unpack_archive};
 use md5::{Digest, Md5};
 use serde_json::json;
@@ -34,7 +34,7 @@ pub fn has_xml_extension(name: &str) -> bool {
 /// A Dell catalog whose file is available locally.
 pub struct DellCatalog<'a> {
     /// The source of the catalog and of its packages.
-    pub source: &'a ImageSource,
+    pub source: &'a FirmwareImportSource,
     /// The name of the catalog's file within `source`.
     pub name: &'a str,
     /// The catalog's file on this machine.
@@ -171,7 +171,7 @@ impl DellCatalog<'_> {
             Some(base) => {
                 let url =
                     format!("https://{}/{}", base.trim_start_matches("https://"), package.path);
-                ImageSource::for_web_server(&url)?.fetch_file(&url).await
+                FirmwareImportSource::for_web_server(&url)?.fetch_file(&url).await
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Loads one of HPE's `.fwpkg` packages.
 
-use super::image_source::ImageSource;
+use super::image_source::FirmwareImportSource;
 use super::{
     add_image, default_image_name, import_from_json_description, read_description_file,
     unpack_archive,
@@ -26,12 +26,12 @@ fn read_json(file: &FirmwareFileNameSizeHash) -> Result<Value, String> {
 /// Imports an HPE package. Newer packages are not zip files, and come with a JSON description in a
 /// sidecar file. A sidecar takes precedence over the description inside the package.
 pub async fn import_fwpkg(
-    source: &ImageSource,
+    source: &FirmwareImportSource,
     name: &str,
     file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
-    let zip = ImageSource::open_zip(Path::new(&file.sha256));
+    let zip = FirmwareImportSource::open_zip(Path::new(&file.sha256));
     let description = match (source.fetch_file(&sidecar_name(name)).await, &zip) {
         (Ok(sidecar), _) if hpe_fwpkg::is_fwpkg_description(&read_json(&sidecar)?) => sidecar,
         // The sidecar is not in HPE's format, so treat it as an image description written by the

@@ -20,7 +20,7 @@ const KEYS_MAX: usize = 100_000;
 const PAGES_MAX: usize = 1000;
 
 /// A location from which image files are fetched by name.
-pub enum ImageSource {
+pub enum FirmwareImportSource {
     /// The directory `images.folder`, with symlinks resolved.
     Folder(PathBuf),
     /// A source from which every fetch fails. An import over plain HTTP uses it for the files that
@@ -35,9 +35,9 @@ pub enum ImageSource {
     Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
 }
 
-impl ImageSource {
+impl FirmwareImportSource {
     /// The source that an import request names.
-    pub fn from_request(request: &FirmwareImportRequest) -> Result<ImageSource, String> {
+    pub fn from_request(request: &FirmwareImportRequest) -> Result<FirmwareImportSource, String> {
         let client = |url, authority| {
             http_client::client_builder(url, authority)?
                 .build()
@@ -51,40 +51,40 @@ impl ImageSource {
             let login = login.transpose().map_err(|failure| failure.why)?;
             let keys = login.map(|login| Credentials::new(&login.user, &login.secret));
             let bucket = s3_bucket(volume).ok_or("the volume's `url` names no bucket")?;
-            return Ok(ImageSource::Bucket(
+            return Ok(FirmwareImportSource::Bucket(
                 client(&volume.url, volume.authority.as_deref())?,
                 Box::new((bucket, keys)),
             ));
         }
         if request.from.contains("://") {
-            return ImageSource::for_web_server(&request.from);
+            return FirmwareImportSource::for_web_server(&request.from);
         }
         let folder = request.folder.as_ref().ok_or("the setting images.folder is not set")?;
         folder
             .canonicalize()
-            .map(ImageSource::Folder)
+            .map(FirmwareImportSource::Folder)
             .map_err(|error| format!("images.folder: {error}"))
     }
 
     /// Creates a web source for URLs with the same scheme as `url`.
-    pub fn for_web_server(url: &str) -> Result<ImageSource, String> {
+    pub fn for_web_server(url: &str) -> Result<FirmwareImportSource, String> {
         http_client::client_builder(url, None)?
             .build()
-            .map(ImageSource::Web)
+            .map(FirmwareImportSource::Web)
             .map_err(http_client::error_without_url)
     }
 
     /// The path of a file on this machine, at which it can be read without a copy.
     pub fn local_path(&self, name: &str) -> Option<PathBuf> {
-        let ImageSource::Folder(folder) = self else { return None };
+        let FirmwareImportSource::Folder(folder) = self else { return None };
         resolve_within_directory(folder, name).ok().filter(|path| path.is_file())
     }
 
     /// A zip as a source, with the names of its members; `None` if the file is no zip.
-    pub fn open_zip(path: &Path) -> Option<(ImageSource, Vec<String>)> {
+    pub fn open_zip(path: &Path) -> Option<(FirmwareImportSource, Vec<String>)> {
         let archive = ZipArchive::new(BufReader::new(std::fs::File::open(path).ok()?)).ok()?;
         let names = archive.file_names().flatten().map(String::from).collect();
-        Some((ImageSource::Zip(RefCell::new(archive)), names))
+        Some((FirmwareImportSource::Zip(RefCell::new(archive)), names))
     }
 
     /// Copies one file from the source into the working directory, where it is named by its
@@ -92,7 +92,7 @@ impl ImageSource {
     pub async fn fetch_file(&self, name: &str) -> Result<FirmwareFileNameSizeHash, String> {
         let failed = |error: std::io::Error| format!("{name}: {error}");
         let mut answer = match self {
-            ImageSource::Folder(folder) => {
+            FirmwareImportSource::Folder(folder) => {
                 let path =
                     Some(resolve_within_directory(folder, name)?).filter(|path| path.is_file());
                 let path =
@@ -103,10 +103,10 @@ impl ImageSource {
                 )
                 .map_err(failed);
             }
-            ImageSource::Empty => {
+            FirmwareImportSource::Empty => {
                 return Err(format!("{name} has no known checksum; use https://"));
             }
-            ImageSource::Zip(archive) => {
+            FirmwareImportSource::Zip(archive) => {
                 let mut archive = archive.borrow_mut();
                 let at = archive.index_for_name(name);
                 let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
@@ -114,8 +114,8 @@ impl ImageSource {
                 let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
                 return ImageSpoolWriter::spool_from_reader(name, &mut member).map_err(failed);
             }
-            ImageSource::Web(client) => http_get(client, name, name).await?,
-            ImageSource::Bucket(client, at) => {
+            FirmwareImportSource::Web(client) => http_get(client, name, name).await?,
+            FirmwareImportSource::Bucket(client, at) => {
                 http_get(
                     client,
                     name,
@@ -134,10 +134,12 @@ impl ImageSource {
     /// The names of the files directly in a folder.
     pub async fn list_directory(&self, prefix: &str) -> Result<Vec<String>, String> {
         match self {
-            ImageSource::Empty | ImageSource::Web(_) | ImageSource::Zip(_) => {
+            FirmwareImportSource::Empty
+            | FirmwareImportSource::Web(_)
+            | FirmwareImportSource::Zip(_) => {
                 Err("a directory on a web server cannot be listed; name a file".to_owned())
             }
-            ImageSource::Folder(folder) => {
+            FirmwareImportSource::Folder(folder) => {
                 let entries = resolve_within_directory(folder, prefix)?
                     .read_dir()
                     .map_err(|error| format!("{prefix}: {error}"))?;
@@ -146,7 +148,7 @@ impl ImageSource {
                     .map(|one| format!("{prefix}{}", one.file_name().display()))
                     .collect())
             }
-            ImageSource::Bucket(client, at) => {
+            FirmwareImportSource::Bucket(client, at) => {
                 list_bucket_keys(client, &at.0, at.1.as_ref(), prefix).await
             }
         }

@@ -12,7 +12,7 @@ mod spool_writer;
 mod unpack_archive;
 
 use dell_catalog_import::DellCatalog;
-use image_source::ImageSource;
+use image_source::FirmwareImportSource;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,7 @@ fn extension(name: &str) -> String {
 }
 
 async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImportResult, String> {
-    let source = ImageSource::from_request(request)?;
+    let source = FirmwareImportSource::from_request(request)?;
     let mut loaded = FirmwareImportResult::default();
     let is_folder = split_path(&request.from).1.is_empty();
     let names = if is_folder {
@@ -86,7 +86,10 @@ async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImport
 }
 
 /// Lists the files in a directory that describe images, except the sidecars of fwpkg packages.
-async fn list_package_files(source: &ImageSource, folder: &str) -> Result<Vec<String>, String> {
+async fn list_package_files(
+    source: &FirmwareImportSource,
+    folder: &str,
+) -> Result<Vec<String>, String> {
     let mut names = source.list_directory(folder).await?;
     let packages = names.iter().filter(|name| extension(name) == "fwpkg");
     let sidecars = Vec::from_iter(packages.map(|name| hpe_fwpkg::sidecar_name(name)));
@@ -106,16 +109,16 @@ enum FirmwareFileOrRepository {
     File(FirmwareFileNameSizeHash),
     /// A zip archive that holds a firmware repository, and the name of the catalog file inside the
     /// archive.
-    Repository(ImageSource, String),
+    Repository(FirmwareImportSource, String),
 }
 
 async fn fetch_file_or_repository(
     request: &FirmwareImportRequest,
-    source: &ImageSource,
+    source: &FirmwareImportSource,
     name: &str,
 ) -> Result<FirmwareFileOrRepository, String> {
     let repository = |path: PathBuf| {
-        let (zip, names) = ImageSource::open_zip(&path)
+        let (zip, names) = FirmwareImportSource::open_zip(&path)
             .filter(|_| request.bare.is_none() && extension(name) == "zip")?;
         let catalog =
             names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)).min()?;
@@ -140,7 +143,7 @@ async fn fetch_file_or_repository(
 
 async fn import_file(
     request: &FirmwareImportRequest,
-    source: &ImageSource,
+    source: &FirmwareImportSource,
     name: &str,
     opened: FirmwareFileOrRepository,
     loaded: &mut FirmwareImportResult,
@@ -167,7 +170,7 @@ async fn import_file(
     }
     // Over plain HTTP, load no accompanying files from the same source. Only the requested file has
     // a known checksum and can be trusted.
-    let nearby = if name.starts_with("http://") { &ImageSource::Empty } else { source };
+    let nearby = if name.starts_with("http://") { &FirmwareImportSource::Empty } else { source };
     match extension(name).as_str() {
         "json" => import_from_json_description(nearby, name, &file, loaded).await,
         "fwpkg" => hpe_fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
@@ -194,7 +197,7 @@ async fn import_catalog(
 /// before, and those in the directories above the file.
 async fn import_dell_package(
     request: &FirmwareImportRequest,
-    source: &ImageSource,
+    source: &FirmwareImportSource,
     name: &str,
     file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,
@@ -207,7 +210,8 @@ async fn import_dell_package(
             .extend(names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)));
     }
     for name in &catalogs {
-        let web = name.contains("://").then(|| ImageSource::for_web_server(name).ok()).flatten();
+        let web =
+            name.contains("://").then(|| FirmwareImportSource::for_web_server(name).ok()).flatten();
         let source = web.as_ref().unwrap_or(source);
         // Skip a catalog that has been removed since it was imported.
         let spooled =
@@ -268,7 +272,7 @@ fn parse_description_file(
 }
 
 async fn import_from_json_description(
-    source: &ImageSource,
+    source: &FirmwareImportSource,
     name: &str,
     file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,

@@ -5,7 +5,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
 };
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
@@ -26,7 +26,8 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts = Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceCheckFailure>;
+pub type SshFacts =
+    Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceHealthCheckReadFailure>;
 
 /// The shell command whose output is the value of `check`.
 fn shell_command_for_check(

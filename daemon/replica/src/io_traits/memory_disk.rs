@@ -8,7 +8,7 @@
 //! The module is public because the simulation lives outside this crate. It must stay
 //! deterministic, so that the same calls and seeds produce the same bytes.
 
-use super::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
+use super::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -447,15 +447,15 @@ impl Disk for MemDisk {
         self.lock().count_mutation_or_crash()
     }
 
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError> {
+    fn open(&mut self, path: &str, mode: RaftFileOpenMode) -> Result<OpenFileHandle, DiskError> {
         let mut machine = self.lock();
         machine.ensure_not_crashed()?;
         let inode = match (machine.names.get(path).copied(), mode) {
-            (Some(inode), OpenMode::Read | OpenMode::Write) => inode,
-            (None, OpenMode::Read | OpenMode::Write) => {
+            (Some(inode), RaftFileOpenMode::Read | RaftFileOpenMode::Write) => inode,
+            (None, RaftFileOpenMode::Read | RaftFileOpenMode::Write) => {
                 return Err(DiskError::NotFound { path: path.to_owned() });
             }
-            (_, OpenMode::Create) => {
+            (_, RaftFileOpenMode::Create) => {
                 machine.count_mutation_or_crash()?;
                 machine.create_file(path)
             }
@@ -597,7 +597,7 @@ mod tests {
     use super::*;
 
     fn dirty_file(disk: &mut MemDisk) -> OpenFileHandle {
-        let file = disk.open("f/a", OpenMode::Create).unwrap();
+        let file = disk.open("f/a", RaftFileOpenMode::Create).unwrap();
         disk.write_at(file, 0, &[1; 1024]).unwrap();
         disk.sync(file).unwrap();
         disk.sync_folder("f").unwrap();
@@ -660,7 +660,7 @@ mod tests {
     #[test]
     fn a_file_without_a_synced_name_is_gone_and_a_failed_sync_cannot_be_repeated() {
         let mut disk = MemDisk::new();
-        let file = disk.open("f/b", OpenMode::Create).unwrap();
+        let file = disk.open("f/b", RaftFileOpenMode::Create).unwrap();
         disk.write_at(file, 0, b"x").unwrap();
         disk.sync(file).unwrap();
         let unnamed = disk.deep_copy();

@@ -7,7 +7,7 @@
 
 use super::segment_format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, RaftSegmentHeader};
 use super::segment_scan::segment_path;
-use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -83,7 +83,7 @@ impl RaftSegmentAllocator {
         spares: Vec<String>,
     ) -> Result<(), DiskError> {
         for path in spares {
-            let file = disk.open(&path, OpenMode::Read)?;
+            let file = disk.open(&path, RaftFileOpenMode::Read)?;
             let len = disk.file_len(file);
             disk.close(file);
             if len? == self.segment_bytes && self.spares.len() < SPARES_MAX {
@@ -106,7 +106,7 @@ impl RaftSegmentAllocator {
             return Ok(false);
         }
         if let Some(path) = self.spares.pop() {
-            let file = disk.open(&path, OpenMode::Write)?;
+            let file = disk.open(&path, RaftFileOpenMode::Write)?;
             self.turn_spare_into_segment(disk, rng, file, &path, true)?;
             return Ok(false);
         }
@@ -143,7 +143,7 @@ impl RaftSegmentAllocator {
     ) -> Result<PreallocatedRaftSegment, DiskError> {
         if self.ready.is_empty() {
             if let Some(path) = self.spares.pop() {
-                let file = disk.open(&path, OpenMode::Write)?;
+                let file = disk.open(&path, RaftFileOpenMode::Write)?;
                 self.turn_spare_into_segment(disk, rng, file, &path, true)?;
             } else {
                 let filling = match self.filling.take() {
@@ -200,7 +200,7 @@ impl RaftSegmentAllocator {
         disk: &mut D,
     ) -> Result<PartlyZeroedSegmentFile, DiskError> {
         let path = format!("{}/spare-filling", self.folder);
-        let file = disk.open(&path, OpenMode::Create)?;
+        let file = disk.open(&path, RaftFileOpenMode::Create)?;
         Ok(PartlyZeroedSegmentFile { file, path, filled: 0 })
     }
 

@@ -14,7 +14,7 @@
 //! the checksum of the previous record. Leftovers in a recycled segment or a discarded tail can
 //! therefore never become valid again.
 
-use crate::log_types::{EntryKind, HardState};
+use crate::log_types::{HardState, RaftLogEntryKind};
 
 /// Offsets of the two head sectors. They are in different 4 KiB blocks, so one bad block corrupts
 /// only one of them.
@@ -87,7 +87,7 @@ impl RaftSegmentHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RaftLogRecordKind {
     /// A raft entry.
-    Entry(EntryKind),
+    Entry(RaftLogEntryKind),
     /// A hard state.
     HardState,
     /// Discards all entries. The log restarts after the record's index and term.
@@ -102,9 +102,9 @@ pub(crate) enum RaftLogRecordKind {
 impl RaftLogRecordKind {
     fn code(self) -> u8 {
         match self {
-            RaftLogRecordKind::Entry(EntryKind::Normal) => 1,
-            RaftLogRecordKind::Entry(EntryKind::Conf) => 2,
-            RaftLogRecordKind::Entry(EntryKind::Empty) => 3,
+            RaftLogRecordKind::Entry(RaftLogEntryKind::Normal) => 1,
+            RaftLogRecordKind::Entry(RaftLogEntryKind::Conf) => 2,
+            RaftLogRecordKind::Entry(RaftLogEntryKind::Empty) => 3,
             RaftLogRecordKind::HardState => 4,
             RaftLogRecordKind::Reset => 5,
             RaftLogRecordKind::Link => 6,
@@ -114,9 +114,9 @@ impl RaftLogRecordKind {
 
     fn from_code(code: u8) -> Option<RaftLogRecordKind> {
         Some(match code {
-            1 => RaftLogRecordKind::Entry(EntryKind::Normal),
-            2 => RaftLogRecordKind::Entry(EntryKind::Conf),
-            3 => RaftLogRecordKind::Entry(EntryKind::Empty),
+            1 => RaftLogRecordKind::Entry(RaftLogEntryKind::Normal),
+            2 => RaftLogRecordKind::Entry(RaftLogEntryKind::Conf),
+            3 => RaftLogRecordKind::Entry(RaftLogEntryKind::Empty),
             4 => RaftLogRecordKind::HardState,
             5 => RaftLogRecordKind::Reset,
             6 => RaftLogRecordKind::Link,
@@ -312,11 +312,11 @@ mod tests {
     fn a_record_is_valid_only_in_its_generation_and_behind_its_predecessor() {
         let mut buffer = Vec::new();
         let mut encoder = RaftLogRecordEncoder { buffer: &mut buffer, generation: 5, chain: 11 };
-        encoder.push_record(RaftLogRecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
+        encoder.push_record(RaftLogRecordKind::Entry(RaftLogEntryKind::Normal), 3, 2, b"payload");
         assert_eq!(encoder.chain, read_u32(&buffer, 0));
         let header = RaftLogRecordHeader::decode(&buffer);
         assert_eq!(header.record_len(), buffer.len() as u64);
-        let entry = Some(RaftLogRecordKind::Entry(EntryKind::Normal));
+        let entry = Some(RaftLogRecordKind::Entry(RaftLogEntryKind::Normal));
         assert_eq!(header.verify(5, 11, &buffer), entry);
         assert_eq!(header.verify(6, 11, &buffer), None);
         assert_eq!(header.verify(5, 12, &buffer), None);

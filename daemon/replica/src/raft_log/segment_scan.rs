@@ -12,7 +12,7 @@ use super::segment_format::{
     RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
 };
 use super::{RaftLogCorruption, RaftLogCorruptionReason, RaftLogFinding, RaftLogFindingKind};
-use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
 use crate::log_types::LogPosition;
 
 /// Bytes read at once.
@@ -119,7 +119,7 @@ impl RaftLogScan {
             return Ok(());
         }
         let path = segment_path(folder, sequence);
-        let file = disk.open(&path, OpenMode::Read)?;
+        let file = disk.open(&path, RaftFileOpenMode::Read)?;
         let outcome = self.scan_open_segment(disk, file, &path, sequence);
         disk.close(file);
         outcome
@@ -250,7 +250,7 @@ impl RaftLogScan {
             if found.head.recycled {
                 continue;
             }
-            let file = disk.open(&found.path, OpenMode::Read)?;
+            let file = disk.open(&found.path, RaftFileOpenMode::Read)?;
             let mut window = RaftLogReadBuffer::new(file, found.file_len);
             let torn = window.torn_tail_len(disk, found.end);
             disk.close(file);

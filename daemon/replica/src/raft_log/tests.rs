@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
-use crate::log_types::EntryKind;
+use crate::log_types::RaftLogEntryKind;
 use bytes::Bytes;
 
 const SEGMENT: &str = "log/seg-00000000000000000001";
@@ -18,7 +18,7 @@ fn settings() -> RaftLogSettings {
 
 fn entry(index: u64, term: u64, payload: &[u8]) -> RaftLogEntry {
     let payload = Bytes::copy_from_slice(payload);
-    RaftLogEntry { index, term, kind: EntryKind::Normal, payload }
+    RaftLogEntry { index, term, kind: RaftLogEntryKind::Normal, payload }
 }
 
 fn synced_batch(entries: Vec<RaftLogEntry>) -> RaftLogWriteBatch {

@@ -44,7 +44,7 @@ impl RaftNode {
 
 #[cfg(test)]
 mod tests {
-    use crate::log_types::{EntryKind, RaftLogEntry};
+    use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
     use crate::membership::{Membership, RaftMemberChange};
     use crate::raft_node::test_network::{RaftTestNetwork, initial_state, test_node_settings};
     use crate::raft_node::{OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput, Role};
@@ -125,7 +125,7 @@ mod tests {
         let context = Bytes::from_static(b"why");
         bus.send_input(leader, RaftNodeInput::ProposeConf { ticket: 9, change, context });
         let outputs = bus.outputs_of(leader);
-        let is_change = |one: &RaftLogEntry| one.kind == EntryKind::Conf;
+        let is_change = |one: &RaftLogEntry| one.kind == RaftLogEntryKind::Conf;
         let committed = outputs.iter().enumerate().find_map(|(at, output)| match output {
             RaftNodeOutput::Committed(entries) => {
                 Some((at, entries.iter().find(|one| is_change(one))?.index))

@@ -6,7 +6,7 @@
 use super::*;
 use crate::io_traits::Rng;
 use crate::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
-use crate::log_types::{EntryKind, RaftLogEntry};
+use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
 use crate::raft_log::{RaftLogSettings, RaftLogWriter};
 use crate::recovery::{FIRST_POSITION, SNAPSHOT_FOLDER, bootstrap, recover_data_folder};
 use crate::snapshot::{self, SnapshotMeta};
@@ -212,7 +212,7 @@ impl ChaosCluster {
         let Some(entry) = member.committed.pop_front() else { return };
         assert_eq!(entry.index, member.applied.index + 1);
         member.applied = entry.position();
-        if entry.kind == EntryKind::Normal {
+        if entry.kind == RaftLogEntryKind::Normal {
             member.state.extend(decode_state(&entry.payload));
         }
         let applied = (entry.term, entry.payload.clone());

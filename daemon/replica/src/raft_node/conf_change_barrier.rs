@@ -3,7 +3,7 @@
 //! would have no node from which to learn that commit index again.
 
 use super::{RaftNode, RaftNodeOutput, memory_storage};
-use crate::log_types::{EntryKind, RaftLogEntry};
+use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
 use crate::membership::decode_conf_change_proto;
 use raft::eraftpb;
 
@@ -14,7 +14,7 @@ use raft::eraftpb;
 /// A torn write may persist both changes but lose the commit index. Without this inference, the
 /// node could campaign with the old membership and be elected alongside the current leader.
 pub(super) fn commit_index_from_conf_changes(entries: &[RaftLogEntry]) -> u64 {
-    let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
+    let mut changes = entries.iter().rev().filter(|entry| entry.kind == RaftLogEntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)
 }
 
@@ -47,7 +47,7 @@ impl RaftNode {
     }
 
     fn emit_committed_entries(&mut self, entries: Vec<RaftLogEntry>) {
-        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Conf) {
+        for entry in entries.iter().filter(|entry| entry.kind == RaftLogEntryKind::Conf) {
             let change = decode_conf_change_proto(&entry.payload)
                 .expect("raft parsed it when it was proposed");
             self.conf_waiting.insert(entry.index, change);
@@ -58,7 +58,7 @@ impl RaftNode {
 
 #[cfg(test)]
 mod tests {
-    use crate::log_types::{EntryKind, RaftLogEntry};
+    use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
     use crate::membership::{Membership, RaftMemberChange};
     use crate::raft_node::test_network::{initial_state, test_node_settings};
     use crate::raft_node::tests::{committed_payloads, propose, run_until_idle, single_node};
@@ -72,7 +72,7 @@ mod tests {
         let add = |index, member| {
             let raw = RaftMemberChange::AddVoter(member).to_conf_change(Bytes::new());
             let payload = raw.write_to_bytes().unwrap().into();
-            RaftLogEntry { index, term: 1, kind: EntryKind::Conf, payload }
+            RaftLogEntry { index, term: 1, kind: RaftLogEntryKind::Conf, payload }
         };
         for (entries, commit) in [(vec![add(2, 4)], 1), (vec![add(2, 4), add(3, 5)], 2)] {
             let recovered =

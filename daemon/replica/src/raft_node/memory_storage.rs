@@ -3,7 +3,7 @@
 //! Entries are stored here before they are on disk, because raft reads them immediately. The node
 //! reports to raft separately which ones are persisted. Only [`super::RaftNode`] uses this.
 
-use crate::log_types::{EntryKind, HardState, LogPosition, RaftLogEntry};
+use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind};
 use crate::membership::Membership;
 use bytes::Bytes;
 use raft::eraftpb;
@@ -178,7 +178,7 @@ pub(super) fn entry_to_eraftpb(entry: &RaftLogEntry) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     (raft.index, raft.term) = (entry.index, entry.term);
     raft.data = entry.payload.clone();
-    if entry.kind == EntryKind::Conf {
+    if entry.kind == RaftLogEntryKind::Conf {
         raft.set_entry_type(eraftpb::EntryType::EntryConfChangeV2);
     }
     raft
@@ -186,12 +186,12 @@ pub(super) fn entry_to_eraftpb(entry: &RaftLogEntry) -> eraftpb::Entry {
 
 pub(super) fn entry_from_eraftpb(entry: &eraftpb::Entry) -> RaftLogEntry {
     let kind = match entry.get_entry_type() {
-        eraftpb::EntryType::EntryConfChangeV2 => EntryKind::Conf,
+        eraftpb::EntryType::EntryConfChangeV2 => RaftLogEntryKind::Conf,
         eraftpb::EntryType::EntryConfChange => {
             unreachable!("nothing in this crate proposes changes of the first form")
         }
-        eraftpb::EntryType::EntryNormal if entry.data.is_empty() => EntryKind::Empty,
-        eraftpb::EntryType::EntryNormal => EntryKind::Normal,
+        eraftpb::EntryType::EntryNormal if entry.data.is_empty() => RaftLogEntryKind::Empty,
+        eraftpb::EntryType::EntryNormal => RaftLogEntryKind::Normal,
     };
     RaftLogEntry { index: entry.index, term: entry.term, kind, payload: entry.data.clone() }
 }
@@ -209,7 +209,7 @@ mod tests {
         let entry = |index| RaftLogEntry {
             index,
             term: 2,
-            kind: EntryKind::Normal,
+            kind: RaftLogEntryKind::Normal,
             payload: Bytes::from(vec![0; 100]),
         };
         let entries: Vec<RaftLogEntry> = (6..=10).map(entry).collect();

@@ -14,11 +14,11 @@ const ROUNDS_MAX: usize = 4;
 #[derive(Debug)]
 struct RaftReadIndexRound {
     requested_tick: u64,
-    reads: Vec<PendingRead>,
+    reads: Vec<PendingLinearizableRead>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct PendingRead {
+struct PendingLinearizableRead {
     ticket: u64,
     since_tick: u64,
 }
@@ -30,7 +30,7 @@ pub(super) struct PendingLinearizableReads {
     /// ignored.
     nonce: u64,
     next_round: u64,
-    waiting: VecDeque<PendingRead>,
+    waiting: VecDeque<PendingLinearizableRead>,
     rounds: BTreeMap<u64, RaftReadIndexRound>,
     retry_ticks: u64,
     give_up_ticks: u64,
@@ -60,7 +60,7 @@ impl PendingLinearizableReads {
     }
 
     pub(super) fn add(&mut self, ticket: u64, tick: u64) {
-        self.waiting.push_back(PendingRead { ticket, since_tick: tick });
+        self.waiting.push_back(PendingLinearizableRead { ticket, since_tick: tick });
         self.count += 1;
     }
 

@@ -2,7 +2,7 @@
 //! once.
 
 use super::*;
-use crate::log_types::EntryKind;
+use crate::log_types::RaftLogEntryKind;
 use crate::recovery::{FIRST_POSITION, RaftNodeStartState};
 use crate::snapshot::SnapshotMeta;
 use std::collections::BTreeSet;
@@ -81,16 +81,16 @@ impl RaftTestNetwork {
                 for entry in entries {
                     let index = entry.index;
                     match entry.kind {
-                        EntryKind::Conf => {
+                        RaftLogEntryKind::Conf => {
                             queue.push_back((
                                 id,
                                 RaftNodeInput::ConfApplied { index, accepted: true },
                             ));
                         }
-                        EntryKind::Normal => {
+                        RaftLogEntryKind::Normal => {
                             self.applied.entry(id).or_default().push(entry.payload.clone());
                         }
-                        EntryKind::Empty => {}
+                        RaftLogEntryKind::Empty => {}
                     }
                     queue.push_back((id, RaftNodeInput::Applied { index }));
                 }

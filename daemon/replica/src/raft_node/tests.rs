@@ -5,7 +5,7 @@ mod elections;
 
 use super::test_network::{RaftTestNetwork, initial_state, test_node_settings};
 use super::*;
-use crate::log_types::{EntryKind, RaftLogEntry};
+use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
 use crate::membership::RaftMemberChange;
 use crate::recovery::{FIRST_POSITION, RaftNodeStartState, initial_snapshot_meta};
 use crate::snapshot::SnapshotMeta;
@@ -34,7 +34,7 @@ pub(super) fn run_until_idle(node: &mut RaftNode) -> Vec<RaftNodeOutput> {
 
 fn apply(node: &mut RaftNode, entries: &[RaftLogEntry], queue: &mut VecDeque<RaftNodeOutput>) {
     for entry in entries {
-        if entry.kind == EntryKind::Conf {
+        if entry.kind == RaftLogEntryKind::Conf {
             let applied = RaftNodeInput::ConfApplied { index: entry.index, accepted: true };
             queue.extend(node.step(applied));
         }
@@ -47,7 +47,11 @@ pub(super) fn committed_payloads(outputs: &[RaftNodeOutput]) -> Vec<Bytes> {
         RaftNodeOutput::Committed(entries) => Some(entries),
         _ => None,
     });
-    committed.flatten().filter(|e| e.kind == EntryKind::Normal).map(|e| e.payload.clone()).collect()
+    committed
+        .flatten()
+        .filter(|e| e.kind == RaftLogEntryKind::Normal)
+        .map(|e| e.payload.clone())
+        .collect()
 }
 
 pub(super) fn propose(ticket: u64, payload: &'static str) -> RaftNodeInput {
@@ -103,7 +107,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
         let entry = |index| RaftLogEntry {
             index,
             term: 1,
-            kind: EntryKind::Normal,
+            kind: RaftLogEntryKind::Normal,
             payload: Bytes::from_static(b"x"),
         };
         let begun = RaftNodeStartState {
@@ -195,7 +199,7 @@ fn start_with_removal(removed: u64, voters: &[u64]) -> RaftNodeStartState {
     let entry = RaftLogEntry {
         index: 2,
         term: 1,
-        kind: EntryKind::Conf,
+        kind: RaftLogEntryKind::Conf,
         payload: raw.write_to_bytes().unwrap().into(),
     };
     let membership = Membership::from_voters(voters.iter().copied());

@@ -10,7 +10,7 @@ use crate::engine::Engine;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::bucket_files::{self, BucketFile};
+use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
 use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ const REHASH_INTERVAL: Duration = Duration::from_secs(86_400);
 fn queue_mismatched_files(
     engine: &Engine,
     state: &State,
-    is_right: impl Fn(&str, &BucketFile) -> bool,
+    is_right: impl Fn(&str, &ReplicatedBucketFileMetadata) -> bool,
 ) {
     for (path, file) in state.files.iter().take_while(|_| !engine.stop.is_cancelled()) {
         if !is_right(path, file) {

@@ -15,7 +15,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::bucket_files::{self, BucketFile, FileDigestAndSize, PLUGIN_BUCKET, SECTION};
+use tiebeam_core::bucket_files::{
+    self, FileDigestAndSize, PLUGIN_BUCKET, ReplicatedBucketFileMetadata, SECTION,
+};
 use tiebeamd_store::bucket_folder::BucketCopyDirectory;
 
 const CONCURRENT_PATHS_MAX: usize = 4;
@@ -90,7 +92,7 @@ pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
 }
 
 fn expected_digest_and_size(engine: &Engine, path: &str) -> Option<FileDigestAndSize> {
-    engine.applied.state().files.get(path).map(BucketFile::content)
+    engine.applied.state().files.get(path).map(ReplicatedBucketFileMetadata::content)
 }
 
 fn write_bucket_directory_copy(

@@ -3,7 +3,7 @@
 use super::with_file_store;
 use crate::background::output_replication::replicate::is_job_archived;
 use crate::engine::Engine;
-use crate::local::plugin_folder::PluginFolder;
+use crate::local::plugin_folder::UnpackedPluginsDirectory;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tiebeam_core::file_digest::FileDigest;
@@ -39,8 +39,13 @@ fn referenced_digests(state: &State) -> Vec<FileDigest> {
 /// Deletes unused plug-in versions, and the working directories of archived jobs. All versions are
 /// kept while any job's working directory exists, because that job may still be running.
 fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
-    let folder =
-        engine.settings.load().files.folder.as_deref().and_then(PluginFolder::open_existing);
+    let folder = engine
+        .settings
+        .load()
+        .files
+        .folder
+        .as_deref()
+        .and_then(UnpackedPluginsDirectory::open_existing);
     let Some(folder) = folder else { return Ok(()) };
     let is_version_used = |name: &str| {
         let state = engine.applied.state();

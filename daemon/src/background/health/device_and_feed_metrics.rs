@@ -57,8 +57,8 @@ fn add_firmware_gauges(state: &State, clock_us: u64, gauges: &mut LabelledGauges
 }
 
 fn add_feed_gauges(engine: &Engine, state: &State, gauges: &mut LabelledGauges) {
-    let failing = engine.retry_errors.errors_of_kind("feed");
-    let stuck = engine.retry_errors.errors_of_kind("feed_stuck");
+    let failing = engine.background_task_errors.errors_of_kind("feed");
+    let stuck = engine.background_task_errors.errors_of_kind("feed_stuck");
     for feed in tiebeam_jobs::feed::configured_feeds(state).into_keys() {
         let lag = state.chain.index.saturating_sub(state.feed_cursor(&feed));
         for (name, help, value) in [

@@ -12,7 +12,7 @@ mod token_and_template_problems;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
-use crate::state::metrics::LogCompactionBacklog;
+use crate::state::metrics::CompactionAwaitingHistoryMetrics;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -136,19 +136,19 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         let databases = database_problems::cluster_problems(engine, &state);
         databases.into_iter().for_each(|text| add("database", text));
     }
-    let held = engine.retry_errors.errors_of_kind("held");
+    let held = engine.background_task_errors.errors_of_kind("held");
     if let Some((first, why)) = held.first_key_value() {
         let names = tiebeam_devices::hostlist::compress_names(held.keys().map(String::as_str));
         add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
-    for (feed, why) in engine.retry_errors.errors_of_kind("feed_stuck") {
+    for (feed, why) in engine.background_task_errors.errors_of_kind("feed_stuck") {
         add("feed", format!("the feed {feed} is stuck: {why}"));
     }
-    for job in engine.retry_errors.errors_of_kind("revert").keys() {
+    for job in engine.background_task_errors.errors_of_kind("revert").keys() {
         let remedy = "`tiebeam history` has the reason; remove the cause, or confirm the change";
         add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
     }
-    for why in engine.retry_errors.errors_of_kind("time_zone").values() {
+    for why in engine.background_task_errors.errors_of_kind("time_zone").values() {
         add("time_zone", format!("{why}: install tzdata"));
     }
     // Report only a count. Every user can read the health problems, so they must not reveal the
@@ -273,7 +273,7 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
 }
 
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
-fn compaction_problem(held_back: &LogCompactionBacklog) -> Option<String> {
+fn compaction_problem(held_back: &CompactionAwaitingHistoryMetrics) -> Option<String> {
     let waited = held_back.blocked_duration().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
     let entries = held_back.blocked_entries();
     let seconds = waited.as_secs();

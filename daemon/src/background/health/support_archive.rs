@@ -336,11 +336,12 @@ mod tests {
     #[test]
     fn large_records_and_long_jobs_in_the_period_are_included() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, sample_job_record};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+        use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
         let data = ScratchFolder::new();
         let mut maker = RecordGenerator::new();
-        let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data.path(), None))
-            .expect("a history");
+        let thread =
+            RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data.path(), None))
+                .expect("a history");
         for index in 1..=60 {
             let mut record = sample_job_record(index);
             record["note"] = json!("x".repeat(40_000));
@@ -370,10 +371,12 @@ mod tests {
     #[test]
     fn unreadable_records_are_listed_and_hide_no_older_ones() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator};
-        use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+        use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
         let data = ScratchFolder::new();
-        let start =
-            HistoryOptions { segment_bytes: 1, ..HistoryOptions::in_data_dir(data.path(), None) };
+        let start = HistoryStoreOpenOptions {
+            segment_bytes: 1,
+            ..HistoryStoreOpenOptions::in_data_dir(data.path(), None)
+        };
         let thread = RunningHistoryStore::spawn(&start).expect("a history");
         for group in RecordGenerator::new().next_jobs(9).chunks(3) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report::chain;
 use tiebeamd_store::history::{
-    BackfillBatchDecodeError, BackfillOutcome, HistoryBackfillBatch, HistoryError,
-    HistoryWriterHandle,
+    HistoryBackfillBatch, HistoryBackfillBatchDecodeError, HistoryBackfillStoreOutcome,
+    HistoryError, HistoryWriterHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +61,7 @@ pub struct HistoryBackfillResponse {
 /// The request to a member failed, or there is no other member.
 #[derive(Debug, thiserror::Error)]
 #[error("it did not answer")]
-pub struct BackfillFetchError {
+pub struct HistoryBackfillFetchError {
     pub member: Option<u64>,
     #[source]
     pub source: PeerRpcError,
@@ -70,14 +70,14 @@ pub struct BackfillFetchError {
 #[derive(Debug, thiserror::Error)]
 enum HistoryBatchRejection {
     #[error("it sent no parcel")]
-    Malformed(#[source] BackfillBatchDecodeError),
+    Malformed(#[source] HistoryBackfillBatchDecodeError),
     #[error("it sent records {0} to {1}")]
     WrongRange(u64, u64),
     #[error("what it sent does not belong there")]
     Mismatch(#[source] HistoryError),
 }
 
-enum BackfillBatchOutcome {
+enum HistoryBackfillBatchOutcome {
     Stored,
     /// The gap changed while the batch was being fetched.
     Stale,
@@ -132,11 +132,14 @@ pub async fn run_backfill(engine: Arc<Engine>) {
             let others = cluster.other_members();
             let nth = request.turn.checked_rem(others.len());
             let Some(member) = nth.and_then(|nth| others.get(nth).copied()) else {
-                return Err(BackfillFetchError { member: None, source: PeerRpcError::NoPeers });
+                return Err(HistoryBackfillFetchError {
+                    member: None,
+                    source: PeerRpcError::NoPeers,
+                });
             };
             match request_batch(&cluster, member, request.from, request.to).await {
                 Ok(bytes) => Ok(HistoryBackfillResponse { member, bytes }),
-                Err(source) => Err(BackfillFetchError { member: Some(member), source }),
+                Err(source) => Err(HistoryBackfillFetchError { member: Some(member), source }),
             }
         })
     };
@@ -150,7 +153,8 @@ pub async fn fill_gaps<F>(handle: HistoryWriterHandle, fetch: F, stop: Cancellat
 where
     F: Fn(
             HistoryBackfillRequest,
-        ) -> BoxFuture<'static, Result<HistoryBackfillResponse, BackfillFetchError>>
+        )
+            -> BoxFuture<'static, Result<HistoryBackfillResponse, HistoryBackfillFetchError>>
         + Send
         + Sync,
 {
@@ -176,7 +180,7 @@ async fn backfill_batch<F>(
 where
     F: Fn(
         HistoryBackfillRequest,
-    ) -> BoxFuture<'static, Result<HistoryBackfillResponse, BackfillFetchError>>,
+    ) -> BoxFuture<'static, Result<HistoryBackfillResponse, HistoryBackfillFetchError>>,
 {
     let wanted = match run_blocking(handle, HistoryWriterHandle::next_missing_range).await {
         Some(Ok(Some(wanted))) => wanted,
@@ -193,14 +197,14 @@ where
     let member = response.member;
     let size = response.bytes.len();
     match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
-        Some(BackfillBatchOutcome::Stored) => {
+        Some(HistoryBackfillBatchOutcome::Stored) => {
             pacer.record_success_and_get_delay(size, begun.elapsed())
         }
-        Some(BackfillBatchOutcome::Stale) => Duration::ZERO,
-        Some(BackfillBatchOutcome::Refused(why)) => {
+        Some(HistoryBackfillBatchOutcome::Stale) => Duration::ZERO,
+        Some(HistoryBackfillBatchOutcome::Refused(why)) => {
             back_off_after_failure(pacer, request, Some(member), &why)
         }
-        Some(BackfillBatchOutcome::Failed(error)) => log_store_error_and_get_delay(&error),
+        Some(HistoryBackfillBatchOutcome::Failed(error)) => log_store_error_and_get_delay(&error),
         None => DISK_ERROR_DELAY,
     }
 }
@@ -219,25 +223,27 @@ fn store_batch(
     handle: &HistoryWriterHandle,
     request: HistoryBackfillRequest,
     bytes: &[u8],
-) -> BackfillBatchOutcome {
+) -> HistoryBackfillBatchOutcome {
     let batch = match HistoryBackfillBatch::decode(bytes) {
         Ok(batch) => batch,
         Err(error) => {
-            return BackfillBatchOutcome::Refused(HistoryBatchRejection::Malformed(error));
+            return HistoryBackfillBatchOutcome::Refused(HistoryBatchRejection::Malformed(error));
         }
     };
     let first = batch.first_index();
     let last = batch.last_index();
     if last != request.to || first < request.from {
-        return BackfillBatchOutcome::Refused(HistoryBatchRejection::WrongRange(first, last));
+        return HistoryBackfillBatchOutcome::Refused(HistoryBatchRejection::WrongRange(
+            first, last,
+        ));
     }
     match handle.backfill(&batch) {
-        Ok(BackfillOutcome::Stored { .. }) => BackfillBatchOutcome::Stored,
-        Ok(BackfillOutcome::NotWanted) => BackfillBatchOutcome::Stale,
+        Ok(HistoryBackfillStoreOutcome::Stored { .. }) => HistoryBackfillBatchOutcome::Stored,
+        Ok(HistoryBackfillStoreOutcome::NotWanted) => HistoryBackfillBatchOutcome::Stale,
         Err(error @ HistoryError::Mismatch(_)) => {
-            BackfillBatchOutcome::Refused(HistoryBatchRejection::Mismatch(error))
+            HistoryBackfillBatchOutcome::Refused(HistoryBatchRejection::Mismatch(error))
         }
-        Err(error) => BackfillBatchOutcome::Failed(error),
+        Err(error) => HistoryBackfillBatchOutcome::Failed(error),
     }
 }
 
@@ -293,10 +299,11 @@ mod tests {
     use tiebeam_proto::record::Archived;
     use tiebeam_testkit::eventually_async;
     use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-    use tiebeamd_store::history::{History, HistoryOptions, RunningHistoryStore};
+    use tiebeamd_store::history::{History, HistoryStoreOpenOptions, RunningHistoryStore};
 
     fn spawn(folder: &ScratchFolder, head: Head) -> RunningHistoryStore {
-        RunningHistoryStore::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::for_recovery(folder.path(), head))
+            .unwrap()
     }
 
     fn filled(folder: &ScratchFolder, records: &[Archived]) -> RunningHistoryStore {
@@ -313,14 +320,14 @@ mod tests {
         sound: &History,
         liar: &History,
         request: HistoryBackfillRequest,
-    ) -> Result<HistoryBackfillResponse, BackfillFetchError> {
+    ) -> Result<HistoryBackfillResponse, HistoryBackfillFetchError> {
         let member = nth as u64 + 1;
         let batch = |history: &History| -> Bytes {
             history.encode_backfill_batch(request.from, request.to).unwrap().into()
         };
         let bytes = match nth {
             0 => {
-                return Err(BackfillFetchError {
+                return Err(HistoryBackfillFetchError {
                     member: Some(member),
                     source: PeerRpcError::Timeout,
                 });

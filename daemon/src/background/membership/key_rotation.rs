@@ -9,7 +9,7 @@
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyError};
+use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError};
 use crate::local::secret_wrapper::Secret;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ pub fn activate_cluster_key_if_due(engine: &Engine, shared_key: &ClusterKeyStatu
     }
 }
 
-fn log_key_error(error: &NodeKeyError) {
+fn log_key_error(error: &NodeKeyFilesError) {
     tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key cannot be stored");
 }
 

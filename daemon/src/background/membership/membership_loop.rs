@@ -3,7 +3,7 @@
 //!
 //! Every decision is derived from State and the members' reports, so a new master continues where
 //! the old one stopped. One loop checks everything after each relevant change. Slow work is a
-//! `MembershipTaskDefinition`, and runs in its own tokio task.
+//! `MembershipLoopBackgroundTask`, and runs in its own tokio task.
 
 use super::key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
@@ -141,7 +141,7 @@ pub async fn wait_and_mark_caught_up(engine: Arc<Engine>) {
 
 /// A slow membership task, such as fetching a key. It runs in its own tokio task, so that it does
 /// not block the membership loop.
-struct MembershipTaskDefinition {
+struct MembershipLoopBackgroundTask {
     /// Whether there is something to do.
     is_due: fn(&Engine) -> bool,
     /// Runs the task once. After a failure it is due again at the next poll.
@@ -150,24 +150,24 @@ struct MembershipTaskDefinition {
 
 /// The slow tasks that the membership loop starts. Each runs independently, with at most one
 /// instance at a time, so a task that waits for an unresponsive member blocks no other task.
-const TASKS: [MembershipTaskDefinition; 5] = [
-    MembershipTaskDefinition {
+const TASKS: [MembershipLoopBackgroundTask; 5] = [
+    MembershipLoopBackgroundTask {
         is_due: is_voter_without_ca_key,
         run: |engine| Box::pin(fetch_ca_key(engine)),
     },
-    MembershipTaskDefinition {
+    MembershipLoopBackgroundTask {
         is_due: is_membership_step_due,
         run: |engine| Box::pin(propose_next_membership_change(engine)),
     },
-    MembershipTaskDefinition {
+    MembershipLoopBackgroundTask {
         is_due: key_rotation::lacks_newest_key,
         run: |engine| Box::pin(key_rotation::fetch_newest_key(engine)),
     },
-    MembershipTaskDefinition {
+    MembershipLoopBackgroundTask {
         is_due: key_rotation::lacks_earlier_key,
         run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
     },
-    MembershipTaskDefinition {
+    MembershipLoopBackgroundTask {
         is_due: key_rotation::is_master_with_pending_rotation,
         run: |engine| Box::pin(key_rotation::advance_key_rotation(engine)),
     },

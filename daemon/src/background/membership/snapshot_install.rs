@@ -39,9 +39,9 @@ const PARTIAL_PREFIX: &str = "fetched-";
 
 /// The snapshot that no member has been able to supply, and the time of the first failure.
 #[derive(Default)]
-struct SnapshotDownloadStallTimer(Option<(LogPosition, Instant)>);
+struct UnavailableSnapshotTimer(Option<(LogPosition, Instant)>);
 
-impl SnapshotDownloadStallTimer {
+impl UnavailableSnapshotTimer {
     /// Records that no member supplied a piece. Returns whether the download should be abandoned.
     fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
         let same = self.0.filter(|(other, _)| *other == position);
@@ -85,11 +85,11 @@ pub async fn run_snapshot_downloader(
     raft: Sender<RaftThreadMessage>,
     stop: CancellationToken,
 ) {
-    let mut stall = SnapshotDownloadStallTimer::default();
+    let mut stall = UnavailableSnapshotTimer::default();
     let mut partial = None;
     loop {
         let Some(position) = cluster.snapshot_offers.current() else {
-            stall = SnapshotDownloadStallTimer::default();
+            stall = UnavailableSnapshotTimer::default();
             partial = None;
             tokio::select! {
                 () = cluster.snapshot_offers.changed.notified() => continue,
@@ -124,7 +124,7 @@ pub async fn run_snapshot_downloader(
                         RETRY_DELAY
                     }
                     _ => {
-                        stall = SnapshotDownloadStallTimer::default();
+                        stall = UnavailableSnapshotTimer::default();
                         cluster.snapshot_offers.clear(position);
                         let _ = raft.send(RaftThreadMessage::SnapshotMissing(position));
                         continue;
@@ -155,7 +155,7 @@ async fn download_snapshot(
     cluster: &Arc<ClusterHandle>,
     data: &Path,
     position: LogPosition,
-    stall: &mut SnapshotDownloadStallTimer,
+    stall: &mut UnavailableSnapshotTimer,
     partial: &mut Option<IncomingFile>,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
@@ -182,7 +182,7 @@ async fn download_snapshot(
         Ok(file) => file,
         Err(PeerDownloadError::Remote { source, partial: file }) => {
             if file.bytes() > resumed_at {
-                *stall = SnapshotDownloadStallTimer::default();
+                *stall = UnavailableSnapshotTimer::default();
             }
             *partial = Some(*file);
             return Err(SnapshotInstallError::Remote(source));
@@ -235,7 +235,7 @@ mod tests {
         let timeout = Duration::from_secs(1);
         let at = |seconds| begin + Duration::from_secs(seconds);
         let position = LogPosition { index: 7, term: 1 };
-        let mut stall = SnapshotDownloadStallTimer::default();
+        let mut stall = UnavailableSnapshotTimer::default();
         assert!(
             !stall.record_failure(position, at(5), timeout)
                 && !stall.record_failure(position, at(25), timeout)

@@ -1,7 +1,7 @@
 //! Delivers one notification to a feed's destination. Errors never include the URL, which may be a
 //! secret.
 
-use super::delivery_error::{self, DeliveryError, DeliveryErrorKind};
+use super::delivery_error::{self, DeliveryErrorKind, NotificationDeliveryError};
 use super::notification::FeedNotification;
 use crate::engine::Engine;
 use crate::local::wall_clock::wall_now;
@@ -76,7 +76,10 @@ impl NotificationDestination {
     }
 
     /// Delivers a message, and returns once the receiver has accepted it.
-    pub(super) async fn deliver(&self, message: &FeedNotification) -> Result<(), DeliveryError> {
+    pub(super) async fn deliver(
+        &self,
+        message: &FeedNotification,
+    ) -> Result<(), NotificationDeliveryError> {
         let sent = async {
             match self.feed.form {
                 NotificationFormat::Webhook => self.post_webhook(message, json!(message)).await,
@@ -102,7 +105,7 @@ impl NotificationDestination {
         &self,
         message: &FeedNotification,
         body: Value,
-    ) -> Result<(), DeliveryError> {
+    ) -> Result<(), NotificationDeliveryError> {
         let id = &message.id;
         let body = body.to_string();
         let now_s = wall_now().0 / 1_000_000;
@@ -125,7 +128,7 @@ impl NotificationDestination {
         &self,
         response: reqwest::Response,
         message: &FeedNotification,
-    ) -> DeliveryError {
+    ) -> NotificationDeliveryError {
         let status = response.status();
         let header = response.headers().get(reqwest::header::RETRY_AFTER);
         let retry_after = header
@@ -140,7 +143,7 @@ impl NotificationDestination {
                 text = format!("{text}: {excerpt}");
             }
         }
-        DeliveryError { kind, text }
+        NotificationDeliveryError { kind, text }
     }
 
     async fn send_mail(&self, message: &FeedNotification) -> io::Result<ExitStatus> {
@@ -201,14 +204,14 @@ async fn read_start_of_body(mut response: reqwest::Response) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
+fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), NotificationDeliveryError> {
     let status = ended.map_err(|error| format!("sendmail: {error}"))?;
     let kind = match status.code() {
         Some(0) => return Ok(()),
         Some(code) if MAIL_REFUSALS.contains(&code) => DeliveryErrorKind::Refused,
         _ => DeliveryErrorKind::Transient,
     };
-    Err(DeliveryError { kind, text: format!("sendmail: {status}") })
+    Err(NotificationDeliveryError { kind, text: format!("sendmail: {status}") })
 }
 
 fn feed_config_revision(state: &State, name: &str) -> Option<u64> {

@@ -30,14 +30,14 @@ pub(super) enum DeliveryErrorKind {
 }
 
 #[derive(Debug)]
-pub(super) struct DeliveryError {
+pub(super) struct NotificationDeliveryError {
     pub kind: DeliveryErrorKind,
     pub text: String,
 }
 
-impl From<String> for DeliveryError {
-    fn from(text: String) -> DeliveryError {
-        DeliveryError { kind: DeliveryErrorKind::Transient, text }
+impl From<String> for NotificationDeliveryError {
+    fn from(text: String) -> NotificationDeliveryError {
+        NotificationDeliveryError { kind: DeliveryErrorKind::Transient, text }
     }
 }
 

@@ -9,7 +9,7 @@ mod retry;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use delivery::NotificationDestination;
-use delivery_error::DeliveryError;
+use delivery_error::NotificationDeliveryError;
 use notification::FeedNotification;
 use retry::FeedFailureStreak;
 use serde::Deserialize;
@@ -118,7 +118,7 @@ async fn deliver_next_records(
     name: &str,
     receiver: &mut Option<NotificationDestination>,
     sent: &AtomicU64,
-) -> Result<(), DeliveryError> {
+) -> Result<(), NotificationDeliveryError> {
     let from = sent.load(Relaxed) + 1;
     let history = engine.history.clone();
     let to = history.newest_index().min(from + PAGE);

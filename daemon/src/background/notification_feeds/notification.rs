@@ -4,7 +4,7 @@
 use crate::engine::Engine;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_core::public_url::PublicUrl;
+use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
 use tiebeam_jobs::job_subject::{JobAffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
@@ -39,7 +39,7 @@ impl FeedNotification {
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
-        let base = match PublicUrl::from_config(&engine.applied.state().config) {
+        let base = match WebConsolePublicUrl::from_config(&engine.applied.state().config) {
             Some(public) => public.base,
             None => format!("https://{}", engine.settings.load().advertised_address()),
         };

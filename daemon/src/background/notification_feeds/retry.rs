@@ -1,8 +1,8 @@
 //! Reports the failed deliveries of a feed, and waits between its attempts.
 
-use super::delivery_error::{DeliveryError, DeliveryErrorKind};
+use super::delivery_error::{DeliveryErrorKind, NotificationDeliveryError};
 use crate::engine::Engine;
-use crate::engine::retry_errors::TaskLastErrorHandle;
+use crate::engine::background_task_errors::TaskLastErrorHandle;
 use std::time::{Duration, Instant};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::timeline::Seen;
@@ -32,8 +32,8 @@ impl FeedFailureStreak {
             feed: feed.to_owned(),
             since: Instant::now(),
             count: 0,
-            error: engine.retry_errors.register_task("feed", feed.to_owned()),
-            problem: engine.retry_errors.register_task("feed_stuck", feed.to_owned()),
+            error: engine.background_task_errors.register_task("feed", feed.to_owned()),
+            problem: engine.background_task_errors.register_task("feed_stuck", feed.to_owned()),
         }
     }
 
@@ -43,7 +43,7 @@ impl FeedFailureStreak {
     pub async fn report_and_wait_for_retry(
         &mut self,
         engine: &Engine,
-        error: &DeliveryError,
+        error: &NotificationDeliveryError,
         record: u64,
         history_end: u64,
     ) {

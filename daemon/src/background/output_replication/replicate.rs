@@ -288,8 +288,8 @@ pub async fn read_output_chunk(
     let is_exact = !command.truncated && command.holders.is_empty();
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| !is_exact) else {
-        // Read the output from the record if it is complete there. Otherwise the missing digest
-        // means that the full output was never stored, so return no bytes.
+        // No separate file holds this output. If the record has all of it, read it from there. If
+        // the record has only a part, the full output was never stored, so return no bytes.
         let inline = if is_exact { command.output.as_bytes() } else { &[] };
         let from = usize::try_from(from).unwrap_or(usize::MAX).min(inline.len());
         let rest = inline.get(from..).unwrap_or_default();

@@ -10,7 +10,7 @@ use super::connection_state::is_same_key_hash;
 use super::tls::PeerTlsMaterial;
 use super::{PeerMembershipSource, PeersInner};
 use crate::local::cert_parsing::{CertError, CertSubjectIdentity, CertSummary};
-use crate::local::node_cert_checks;
+use crate::local::node_cert_handshake_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -158,7 +158,7 @@ impl PeerCertVerifier {
         summary: &CertSummary,
     ) -> Result<(), PeerCertRejection> {
         let PeerTlsMaterial { roots, provider, .. } = &*self.material;
-        node_cert_checks::check_chain(leaf, summary, roots, provider)
+        node_cert_handshake_checks::check_chain(leaf, summary, roots, provider)
             .map_err(PeerCertRejection::Chain)
     }
 }
@@ -197,7 +197,7 @@ impl ServerCertVerifier for PeerCertVerifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::reject_tls12()
+        node_cert_handshake_checks::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -206,7 +206,7 @@ impl ServerCertVerifier for PeerCertVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::verify_tls13_handshake_signature(
+        node_cert_handshake_checks::verify_tls13_handshake_signature(
             &self.material.provider,
             message,
             leaf,
@@ -215,7 +215,7 @@ impl ServerCertVerifier for PeerCertVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_cert_checks::signature_schemes(&self.material.provider)
+        node_cert_handshake_checks::signature_schemes(&self.material.provider)
     }
 }
 
@@ -240,7 +240,7 @@ impl ClientCertVerifier for PeerCertVerifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::reject_tls12()
+        node_cert_handshake_checks::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -249,7 +249,7 @@ impl ClientCertVerifier for PeerCertVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::verify_tls13_handshake_signature(
+        node_cert_handshake_checks::verify_tls13_handshake_signature(
             &self.material.provider,
             message,
             leaf,
@@ -258,6 +258,6 @@ impl ClientCertVerifier for PeerCertVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_cert_checks::signature_schemes(&self.material.provider)
+        node_cert_handshake_checks::signature_schemes(&self.material.provider)
     }
 }

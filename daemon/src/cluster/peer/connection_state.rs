@@ -50,13 +50,13 @@ pub struct PeerLink {
     left: AtomicBool,
     /// Whether the peer denied that this node is a member.
     denies: AtomicBool,
-    slots: Mutex<Vec<IncomingPeerConnectionSlot>>,
+    slots: Mutex<Vec<IncomingPeerConnectionRegistration>>,
 }
 
 /// The registration of one incoming connection from a peer, with the token that closes the
 /// connection.
 #[derive(Clone, Debug)]
-pub struct IncomingPeerConnectionSlot {
+pub struct IncomingPeerConnectionRegistration {
     purpose: PeerConnectionPurpose,
     /// Cancelled when a newer connection from the same member replaces this one, or when the member
     /// is removed.
@@ -185,7 +185,7 @@ impl PeerLink {
     pub fn acquire_connection_slot(
         &self,
         purpose: PeerConnectionPurpose,
-    ) -> IncomingPeerConnectionSlot {
+    ) -> IncomingPeerConnectionRegistration {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| !slot.close.is_cancelled());
         let capacity = match purpose {
@@ -199,7 +199,7 @@ impl PeerLink {
         for at in same.into_iter().take(surplus).rev() {
             slots.remove(at).close.cancel();
         }
-        let slot = IncomingPeerConnectionSlot { purpose, close: self.gone.child_token() };
+        let slot = IncomingPeerConnectionRegistration { purpose, close: self.gone.child_token() };
         slots.push(slot.clone());
         slot
     }

@@ -38,7 +38,7 @@ pub struct Settings {
     /// The web console.
     pub console: WebConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
-    pub images: FirmwareImageSettings,
+    pub images: FirmwareImageServingSettings,
     /// The copies of the buckets' files, and the port for BucketFS clients.
     pub files: BucketAndTemplateFileSettings,
     /// The disks, user and programs of database instances.
@@ -54,7 +54,7 @@ pub struct Settings {
     /// The socket for local callers.
     pub unix_socket: UnixSocketSettings,
     /// The connections among members.
-    pub peer: PeerSettings,
+    pub peer: PeerAddressSettings,
     /// Raft's timing.
     pub raft: RaftSettings,
 }
@@ -192,7 +192,7 @@ pub struct UnixSocketSettings {
 /// The settings file's section `peer`: the connections among members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct PeerSettings {
+pub struct PeerAddressSettings {
     /// Reserved for a separate port for peer connections. This version rejects any value other than
     /// `null`.
     pub listen: Option<SocketAddr>,
@@ -200,7 +200,7 @@ pub struct PeerSettings {
     pub addresses: Vec<String>,
 }
 
-impl PeerSettings {
+impl PeerAddressSettings {
     /// `addresses` by node id; `None` if an entry is malformed.
     pub fn addresses_by_node(&self) -> Option<BTreeMap<u32, String>> {
         let read = |entry: &String| {
@@ -227,7 +227,7 @@ pub struct RaftSettings {
 /// The settings file's section `images`: loading firmware images and serving them to BMCs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct FirmwareImageSettings {
+pub struct FirmwareImageServingSettings {
     /// The address at which BMCs fetch images.
     pub listen: Option<SocketAddr>,
     /// The address that is given to BMCs, if it differs from `listen`.
@@ -275,7 +275,7 @@ impl Default for Settings {
             rpc: RpcSettings::default(),
             metrics: MetricsSettings::default(),
             console: WebConsoleSettings::default(),
-            images: FirmwareImageSettings::default(),
+            images: FirmwareImageServingSettings::default(),
             files: BucketAndTemplateFileSettings::default(),
             databases: DatabaseNodeSettings::default(),
             exec: ExecSettings::default(),
@@ -283,7 +283,7 @@ impl Default for Settings {
             history: HistorySettings::default(),
             disk: FreeDiskSpaceSettings::default(),
             unix_socket: UnixSocketSettings::default(),
-            peer: PeerSettings::default(),
+            peer: PeerAddressSettings::default(),
             raft: RaftSettings::default(),
         }
     }

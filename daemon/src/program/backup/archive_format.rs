@@ -170,7 +170,7 @@ impl<R: Read> Read for DigestingReader<R> {
 }
 
 /// Writes a backup to a temporary file, which gets its final name only when it is complete.
-pub struct BackupWriter {
+pub struct ClusterBackupArchiveWriter {
     path: PathBuf,
     temporary: PathBuf,
     archive: tar::Builder<File>,
@@ -178,12 +178,12 @@ pub struct BackupWriter {
     parts: Vec<BackupManifestEntry>,
 }
 
-impl BackupWriter {
+impl ClusterBackupArchiveWriter {
     /// Starts a backup file that only its owner can read.
     ///
     /// # Errors
     /// The file already exists, or an I/O error occurred.
-    pub fn create(path: &Path, made: Time) -> Result<BackupWriter, BackupFileError> {
+    pub fn create(path: &Path, made: Time) -> Result<ClusterBackupArchiveWriter, BackupFileError> {
         if path.symlink_metadata().is_ok() {
             return Err(BackupFileError::Exists(path.to_owned()));
         }
@@ -199,7 +199,13 @@ impl BackupWriter {
             .open(&temporary)
             .map_err(|source| BackupFileError::Write { path: path.to_owned(), source })?;
         let archive = tar::Builder::new(file);
-        Ok(BackupWriter { path: path.to_owned(), temporary, archive, made, parts: Vec::new() })
+        Ok(ClusterBackupArchiveWriter {
+            path: path.to_owned(),
+            temporary,
+            archive,
+            made,
+            parts: Vec::new(),
+        })
     }
 
     fn write_error(&self, source: io::Error) -> BackupFileError {
@@ -289,7 +295,7 @@ fn rename_no_replace(temporary: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-impl Drop for BackupWriter {
+impl Drop for ClusterBackupArchiveWriter {
     fn drop(&mut self) {
         // Ignore errors. A finished backup already has its final name, so the temporary file may be
         // gone. A destructor also cannot report an error.

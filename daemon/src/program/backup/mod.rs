@@ -15,13 +15,13 @@ pub mod key_encryption;
 mod tests;
 
 use crate::local::ca::{self, CaError};
-use crate::local::hardening::{self, ProcessOrDataDirError};
-use crate::local::keys::{NodeKeyError, NodeKeys};
+use crate::local::hardening::{self, StartupHardeningError};
+use crate::local::keys::{NodeKeyFilesError, NodeKeys};
 use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
-use archive_format::{BackupFileError, BackupManifest, BackupWriter};
+use archive_format::{BackupFileError, BackupManifest, ClusterBackupArchiveWriter};
 use key_encryption::BackupKeyEncryptionError;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -43,7 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of `tiebeamd backup`.
 #[derive(Clone, Debug)]
-pub struct BackupOptions {
+pub struct ClusterBackupOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The backup file to create.
@@ -56,10 +56,10 @@ pub struct BackupOptions {
 
 /// The reason why a backup failed.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub enum NodeBackupError {
     /// The data directory failed its ownership, mode or lock check.
     #[error("the directory cannot be used")]
-    Folder(#[source] ProcessOrDataDirError),
+    Folder(#[source] StartupHardeningError),
     /// The directory has no valid node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] NodeIdentityFileError),
@@ -77,7 +77,7 @@ pub enum BackupError {
     IncompleteHistory(String),
     /// The keys cannot be read.
     #[error("the keys cannot be read")]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// The keys cannot be sealed.
     #[error("the keys cannot be sealed")]
     Seal(#[source] BackupKeyEncryptionError),
@@ -120,18 +120,19 @@ struct BackupStateAndHistory {
 /// Creates a backup.
 ///
 /// # Errors
-/// See [`BackupError`]. No file is left after an error.
-pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupError> {
+/// See [`NodeBackupError`]. No file is left after an error.
+pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, NodeBackupError> {
     let data = &options.data;
-    let identity = Identity::read(data).map_err(BackupError::Identity)?;
+    let identity = Identity::read(data).map_err(NodeBackupError::Identity)?;
     let passphrase =
         options.passphrase_file.as_deref().map(key_encryption::read_passphrase).transpose();
-    let passphrase = passphrase.map_err(BackupError::Seal)?;
-    let mut writer = BackupWriter::create(&options.to, wall_now()).map_err(BackupError::File)?;
+    let passphrase = passphrase.map_err(NodeBackupError::Seal)?;
+    let mut writer = ClusterBackupArchiveWriter::create(&options.to, wall_now())
+        .map_err(NodeBackupError::File)?;
     let BackupStateAndHistory { replayed, pieces, left_out } =
         read_backup_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
-    let add = |result: Result<(), BackupFileError>| result.map_err(BackupError::File);
+    let add = |result: Result<(), BackupFileError>| result.map_err(NodeBackupError::File);
     add(writer.add_bytes(archive_format::STATE, &tiebeam_core::state_snapshot::encode(state)))?;
     for piece in pieces {
         add(writer.add_reader(
@@ -148,14 +149,15 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     add(writer.add_bytes(archive_format::RECORDS, &lines))?;
     add_command_outputs(data, &mut writer)?;
     let files_left_out = add_bucket_files(options, state, &mut writer)?;
-    let ca = ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(BackupError::Certificate)?;
+    let ca =
+        ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(NodeBackupError::Certificate)?;
     add(writer.add_bytes(archive_format::CA, ca.as_bytes()))?;
     if let Some(passphrase) = &passphrase {
         add(writer
             .add_bytes(archive_format::KEYS, &load_and_encrypt_keys(data, passphrase, state)?))?;
     }
     let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
-    let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
+    let (manifest, digest, bytes) = writer.finish(manifest).map_err(NodeBackupError::File)?;
     Ok(BackupReport { manifest, digest, bytes, left_out, files_left_out })
 }
 
@@ -166,12 +168,12 @@ fn load_and_encrypt_keys(
     data: &Path,
     passphrase: &Secret<String>,
     state: &State,
-) -> Result<Vec<u8>, BackupError> {
-    let keys = NodeKeys::load(data).map_err(BackupError::Keys)?;
+) -> Result<Vec<u8>, NodeBackupError> {
+    let keys = NodeKeys::load(data).map_err(NodeBackupError::Keys)?;
     let named = keys.cluster_keys_up_to(state.shared_key.number);
     let cluster = named.as_ref().unwrap_or(&keys.cluster);
     key_encryption::encrypt_keys(cluster, keys.ca_private_key(), passphrase)
-        .map_err(BackupError::Seal)
+        .map_err(NodeBackupError::Seal)
 }
 
 fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> BackupManifest {
@@ -201,7 +203,7 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
 fn read_backup_content_with_retries(
     data: &Path,
     own: u64,
-) -> Result<BackupStateAndHistory, BackupError> {
+) -> Result<BackupStateAndHistory, NodeBackupError> {
     let mut wanted = None;
     for nth in 1.. {
         let attempt = read_backup_content(data, own);
@@ -223,17 +225,20 @@ fn read_backup_content_with_retries(
 
 /// Whether a daemon is running on the data directory. The lock is released at once, because it
 /// would otherwise keep a daemon from starting during a long backup.
-fn is_daemon_running(data: &Path) -> Result<bool, BackupError> {
+fn is_daemon_running(data: &Path) -> Result<bool, NodeBackupError> {
     match hardening::lock_data_dir(data) {
         Ok(_) => Ok(false),
-        Err(ProcessOrDataDirError::InUse { .. }) => Ok(true),
-        Err(error) => Err(BackupError::Folder(error)),
+        Err(StartupHardeningError::InUse { .. }) => Ok(true),
+        Err(error) => Err(NodeBackupError::Folder(error)),
     }
 }
 
-fn read_backup_content(data: &Path, own: u64) -> Result<(BackupStateAndHistory, u64), BackupError> {
-    let offline = OfflineRaftStorage::read(data).map_err(BackupError::Replay)?;
-    let replayed = offline.replay_committed(own).map_err(BackupError::Replay)?;
+fn read_backup_content(
+    data: &Path,
+    own: u64,
+) -> Result<(BackupStateAndHistory, u64), NodeBackupError> {
+    let offline = OfflineRaftStorage::read(data).map_err(NodeBackupError::Replay)?;
+    let replayed = offline.replay_committed(own).map_err(NodeBackupError::Replay)?;
     let pieces = verified_history_files(data, &replayed)?;
     let last = offline.last_index();
     let left_out = last.saturating_sub(replayed.state.applied);
@@ -245,39 +250,47 @@ fn read_backup_content(data: &Path, own: u64) -> Result<(BackupStateAndHistory, 
 fn verified_history_files(
     data: &Path,
     replayed: &ReplayedState,
-) -> Result<Vec<HistoryBackupFile>, BackupError> {
+) -> Result<Vec<HistoryBackupFile>, NodeBackupError> {
     let folder = data.join("history");
     let from = replayed.from;
     if from.index == 0 {
         return Ok(Vec::new());
     }
     let pieces =
-        backup_files::open_backup_files(&folder, from.index).map_err(BackupError::History)?;
-    let mut report = verify_segments(&folder, Some(from.index)).map_err(BackupError::History)?;
+        backup_files::open_backup_files(&folder, from.index).map_err(NodeBackupError::History)?;
+    let mut report =
+        verify_segments(&folder, Some(from.index)).map_err(NodeBackupError::History)?;
     report.add_gaps_at_range_ends(from.floor_index, from.index);
     if let Some(problem) = report.problems.first() {
-        return Err(BackupError::IncompleteHistory(format!(
+        return Err(NodeBackupError::IncompleteHistory(format!(
             "{}: {}",
             problem.path.display(),
             problem.what
         )));
     }
     if let Some((from, to)) = report.gaps.first() {
-        return Err(BackupError::IncompleteHistory(format!("records {from} to {to} are missing")));
+        return Err(NodeBackupError::IncompleteHistory(format!(
+            "records {from} to {to} are missing"
+        )));
     }
     if report.head != chain::to_text(&from.head) {
-        return Err(BackupError::IncompleteHistory("it is another one than State's".to_owned()));
+        return Err(NodeBackupError::IncompleteHistory(
+            "it is another one than State's".to_owned(),
+        ));
     }
     Ok(pieces)
 }
 
 /// Adds the large command outputs, which are stored in files of their own and not in the history
 /// records.
-fn add_command_outputs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> {
+fn add_command_outputs(
+    data: &Path,
+    writer: &mut ClusterBackupArchiveWriter,
+) -> Result<(), NodeBackupError> {
     let folder = data.join("blobs");
     let failed = |path: &Path| {
         let path = path.to_owned();
-        move |error| BackupError::Blob(path, error)
+        move |error| NodeBackupError::Blob(path, error)
     };
     let entries = match std::fs::read_dir(&folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -298,17 +311,17 @@ fn add_command_outputs(data: &Path, writer: &mut BackupWriter) -> Result<(), Bac
         };
         let bytes = file.metadata().map_err(failed(&path))?.len();
         let part = format!("{}{name}", archive_format::BLOBS);
-        writer.add_reader(&part, file, bytes).map_err(BackupError::File)?;
+        writer.add_reader(&part, file, bytes).map_err(NodeBackupError::File)?;
     }
     Ok(())
 }
 
 /// Adds the bytes of the buckets' files, and returns the number of files that are left out.
 fn add_bucket_files(
-    options: &BackupOptions,
+    options: &ClusterBackupOptions,
     state: &State,
-    writer: &mut BackupWriter,
-) -> Result<usize, BackupError> {
+    writer: &mut ClusterBackupArchiveWriter,
+) -> Result<usize, NodeBackupError> {
     let store = FirmwareAndBucketFileStore::new(&options.data);
     let mut added = BTreeSet::new();
     let files = state.files.iter().map(|(path, file)| (&**path, file.content()));
@@ -321,13 +334,15 @@ fn add_bucket_files(
         let digest = file.sha256.to_string();
         let content = match store.open(&digest).ok().filter(|_| store.has_intact_file(&digest)) {
             Some(content) => content,
-            None if options.with_files => return Err(BackupError::MissingFile(path.to_string())),
+            None if options.with_files => {
+                return Err(NodeBackupError::MissingFile(path.to_string()));
+            }
             // Skip a plug-in archive that is missing or corrupt, so that the configuration can
             // still be backed up.
             None => continue,
         };
         let name = format!("{}{digest}", archive_format::FILES);
-        writer.add_reader(&name, content, file.bytes).map_err(BackupError::File)?;
+        writer.add_reader(&name, content, file.bytes).map_err(NodeBackupError::File)?;
         added.insert(file.sha256);
     }
     Ok(state.files.values().filter(|file| !added.contains(&file.sha256)).count())

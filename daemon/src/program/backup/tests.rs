@@ -4,7 +4,9 @@ use super::*;
 use crate::program::recover::fixture::{
     append_log_entries, encode_config_changes, init_single_node_dir, take_snapshot,
 };
-use crate::program::restore::{RestoreError, RestoreOptions, RestoreReport, restore_from_backup};
+use crate::program::restore::{
+    ClusterBackupRestoreError, ClusterRestoreOptions, ClusterRestoreReport, restore_from_backup,
+};
 use serde_json::{Value, json};
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
@@ -15,7 +17,7 @@ use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 
 /// Creates a node with three records in a history segment and two later ones only in the raft log.
 async fn node_with_history() -> ScratchFolder {
@@ -38,8 +40,8 @@ fn write_passphrase(folder: &ScratchFolder, name: &str, text: &str) -> PathBuf {
     path
 }
 
-fn restore_request(from: &Path, data: &Path) -> RestoreOptions {
-    RestoreOptions {
+fn restore_request(from: &Path, data: &Path) -> ClusterRestoreOptions {
+    ClusterRestoreOptions {
         from: from.to_owned(),
         data: data.to_owned(),
         node_id: 31,
@@ -57,13 +59,14 @@ fn read_state(data: &Path) -> State {
 }
 
 /// Checks the restored node's `State` and history against those of the original node.
-fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
+fn assert_restored(restored: &ClusterRestoreReport, data: &Path, old: &State) {
     let state = read_state(data);
     assert_eq!(state, restored.state);
     assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
     assert_eq!((state.cluster.id.as_str(), state.members.len()), (old.cluster.id.as_str(), 1));
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
-    let history = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
+    let history =
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data, None)).unwrap();
     for nth in 1..=5_u64 {
         let record = history.history.job_record(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
@@ -84,7 +87,7 @@ async fn a_backup_can_be_restored_on_another_node() {
     let words = write_passphrase(&scratch, "words", "correct horse battery");
     let file = scratch.path().join("backup.tar");
     let data = scratch.path().join("data");
-    let request = BackupOptions {
+    let request = ClusterBackupOptions {
         with_files: false,
         data: folder.path().to_owned(),
         to: file.clone(),
@@ -97,14 +100,17 @@ async fn a_backup_can_be_restored_on_another_node() {
     let expected = ["state", segment, "records.jsonl", &blob, "ca.crt", "keys.sealed"];
     assert_eq!(names, expected);
     assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (3, 5));
-    assert!(matches!(create_backup(&request), Err(BackupError::File(BackupFileError::Exists(_)))));
+    assert!(matches!(
+        create_backup(&request),
+        Err(NodeBackupError::File(BackupFileError::Exists(_)))
+    ));
     let request = restore_request(&file, &data);
-    assert!(matches!(restore_from_backup(&request), Err(RestoreError::NoPassphrase)));
+    assert!(matches!(restore_from_backup(&request), Err(ClusterBackupRestoreError::NoPassphrase)));
     let wrong = Some(write_passphrase(&scratch, "wrong", "wrong horse battery"));
-    let wrong = RestoreOptions { passphrase_file: wrong, ..request.clone() };
-    assert!(matches!(restore_from_backup(&wrong), Err(RestoreError::Open(_))));
+    let wrong = ClusterRestoreOptions { passphrase_file: wrong, ..request.clone() };
+    assert!(matches!(restore_from_backup(&wrong), Err(ClusterBackupRestoreError::Open(_))));
     assert!(!data.exists(), "nothing was begun");
-    let request = RestoreOptions { passphrase_file: Some(words), ..request };
+    let request = ClusterRestoreOptions { passphrase_file: Some(words), ..request };
     let restored = restore_from_backup(&request).unwrap();
     assert_restored(&restored, &data, &old);
     assert!(!restored.new_ca);
@@ -115,7 +121,7 @@ async fn a_backup_can_be_restored_on_another_node() {
     }
     assert_eq!(std::fs::read_to_string(data.join(blob)).unwrap(), "output");
     assert!(
-        matches!(restore_from_backup(&request), Err(RestoreError::NotEmpty(_))),
+        matches!(restore_from_backup(&request), Err(ClusterBackupRestoreError::NotEmpty(_))),
         "never into a used folder"
     );
 }
@@ -137,7 +143,7 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
     append_log_entries(data, encode_config_changes(&state, 100, 5), 2);
     let old = read_state(data);
     let file = scratch.path().join("backup.tar");
-    let request = BackupOptions {
+    let request = ClusterBackupOptions {
         with_files: false,
         data: data.to_owned(),
         to: file.clone(),
@@ -147,9 +153,9 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
     assert!(!made.manifest.keys);
     let to = scratch.path().join("data");
     let request = restore_request(&file, &to);
-    assert!(matches!(restore_from_backup(&request), Err(RestoreError::NoKeys)));
+    assert!(matches!(restore_from_backup(&request), Err(ClusterBackupRestoreError::NoKeys)));
     let restored =
-        restore_from_backup(&RestoreOptions { without_secrets: true, ..request }).unwrap();
+        restore_from_backup(&ClusterRestoreOptions { without_secrets: true, ..request }).unwrap();
     assert!(restored.new_ca && restored.state.config.get(&at).is_none());
     assert_eq!(
         restored.state.config.redacted_value(&ConfigPath::parse("app/n103").unwrap()),
@@ -163,7 +169,7 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
     let folder = node_with_history().await;
     let scratch = ScratchFolder::new();
     let file = scratch.path().join("backup.tar");
-    let request = BackupOptions {
+    let request = ClusterBackupOptions {
         with_files: false,
         data: folder.path().to_owned(),
         to: file.clone(),
@@ -172,12 +178,12 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
     create_backup(&request).unwrap();
     let bytes = std::fs::read(&file).unwrap();
     let data = scratch.path().join("data");
-    let request = RestoreOptions { without_secrets: true, ..restore_request(&file, &data) };
+    let request = ClusterRestoreOptions { without_secrets: true, ..restore_request(&file, &data) };
     // Truncate the file at several offsets, then flip single bits outside the padding.
     for cut in [0, 100, 600, bytes.len() / 2, bytes.len() - 2_000] {
         std::fs::write(&file, &bytes[..cut]).unwrap();
         assert!(
-            matches!(restore_from_backup(&request), Err(RestoreError::File(_))),
+            matches!(restore_from_backup(&request), Err(ClusterBackupRestoreError::File(_))),
             "cut at {cut}"
         );
     }
@@ -201,7 +207,7 @@ fn a_backup_does_not_write_through_an_existing_symlink() {
     std::fs::write(&other, "kept").unwrap();
     let draft = scratch.path().join(format!(".backup.tar.{}.new", std::process::id()));
     std::os::unix::fs::symlink(&other, draft).unwrap();
-    drop(BackupWriter::create(&scratch.path().join("backup.tar"), Time(0)).unwrap());
+    drop(ClusterBackupArchiveWriter::create(&scratch.path().join("backup.tar"), Time(0)).unwrap());
     assert_eq!(std::fs::read_to_string(&other).unwrap(), "kept");
 }
 
@@ -211,14 +217,14 @@ async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
     let segments = folder.path().join("history");
     std::fs::remove_file(segments.join("00000000000000000001.seg")).unwrap();
     let to = folder.path().join("backup.tar");
-    let request = BackupOptions {
+    let request = ClusterBackupOptions {
         with_files: false,
         data: folder.path().to_owned(),
         to: to.clone(),
         passphrase_file: None,
     };
     let refused = create_backup(&request);
-    assert!(matches!(refused, Err(BackupError::IncompleteHistory(_))), "{refused:?}");
+    assert!(matches!(refused, Err(NodeBackupError::IncompleteHistory(_))), "{refused:?}");
     assert!(!to.exists());
 }
 
@@ -232,7 +238,7 @@ async fn a_slow_backup_does_not_block_daemon_startup() {
     nix::unistd::mkfifo(&slow, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let to = scratch.path().join("backup.tar");
     let request =
-        BackupOptions { with_files: false, data: data.clone(), to, passphrase_file: None };
+        ClusterBackupOptions { with_files: false, data: data.clone(), to, passphrase_file: None };
     let making = std::thread::spawn(move || {
         create_backup(&request).map(drop).map_err(|error| error.to_string())
     });

@@ -7,8 +7,8 @@
 use super::pinned_https::{self, PinnedHttpsError, PinnedHttpsRequest};
 use crate::local::ca::{self, CaError};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, chain_from_pem};
-use crate::local::hardening::{self, DataDirLock, ProcessOrDataDirError};
-use crate::local::keys::{self, NodeKeyError, NodeKeys};
+use crate::local::hardening::{self, DataDirLock, StartupHardeningError};
+use crate::local::keys::{self, NodeKeyFilesError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -65,7 +65,7 @@ pub struct JoinReport {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum JoinError {
+pub enum ClusterJoinError {
     /// An argument is invalid.
     #[error("{0}")]
     Argument(String),
@@ -77,10 +77,10 @@ pub enum JoinError {
     Folder(PathBuf, #[source] std::io::Error),
     /// Another process uses the directory, or its owner or permissions are wrong.
     #[error("the directory cannot be used now")]
-    Lock(#[source] ProcessOrDataDirError),
+    Lock(#[source] StartupHardeningError),
     /// A key cannot be generated or stored.
     #[error("the keys cannot be created or stored")]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// A certificate cannot be requested or stored.
     #[error("the certificates cannot be requested or stored")]
     Certificates(#[source] CaError),
@@ -123,11 +123,11 @@ pub enum JoinError {
 /// Joins the cluster and initializes the data directory.
 ///
 /// # Errors
-/// See [`JoinError`]. A failed join can be retried. The same token works until it expires.
-pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError> {
+/// See [`ClusterJoinError`]. A failed join can be retried. The same token works until it expires.
+pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, ClusterJoinError> {
     validate_options(options)?;
     let token = ParsedJoinToken::parse(options.token.expose()).ok_or_else(|| {
-        JoinError::Argument(
+        ClusterJoinError::Argument(
             "the token is malformed: give the string that node_token returned".to_owned(),
         )
     })?;
@@ -137,14 +137,14 @@ pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError
         ..Settings::default()
     };
     let _lock = prepare_data_dir(&options.data)?;
-    let key = NodeKeys::ensure_node_key(&options.data).map_err(JoinError::Keys)?;
+    let key = NodeKeys::ensure_node_key(&options.data).map_err(ClusterJoinError::Keys)?;
     let request = JoinRequest {
         token: options.token.expose().trim().to_owned(),
         node_id: Some(options.node_id),
         name: options.name.clone(),
         address: settings.advertised_address(),
         hosts: settings.certificate_hosts(),
-        request: ca::create_csr(&key).map_err(JoinError::Certificates)?,
+        request: ca::create_csr(&key).map_err(ClusterJoinError::Certificates)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level: FEATURE_LEVEL,
     };
@@ -155,8 +155,8 @@ pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError
     Ok(JoinReport { cluster: answer.cluster_name, node_id: answer.node_id })
 }
 
-fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
-    let given = |text: &str| Err(JoinError::Argument(text.to_owned()));
+fn validate_options(options: &JoinOptions) -> Result<(), ClusterJoinError> {
+    let given = |text: &str| Err(ClusterJoinError::Argument(text.to_owned()));
     if options.node_id == 0 || options.node_id > 0xffff {
         return given("--node-id must be from 1 to 65535");
     }
@@ -179,20 +179,21 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
 
 /// Creates and locks the data directory, and removes the leftovers of a failed join except its key.
 /// The lock keeps a concurrent join from overwriting the new node's log.
-fn prepare_data_dir(data: &Path) -> Result<DataDirLock, JoinError> {
-    let failed = |error| JoinError::Folder(data.to_owned(), error);
+fn prepare_data_dir(data: &Path) -> Result<DataDirLock, ClusterJoinError> {
+    let failed = |error| ClusterJoinError::Folder(data.to_owned(), error);
     let marker = data.join(MARKER);
-    durable_file::ensure_dir(data, 0o700).map_err(JoinError::Write)?;
+    durable_file::ensure_dir(data, 0o700).map_err(ClusterJoinError::Write)?;
     if !marker.exists() {
         if !hardening::is_empty_dir(data).map_err(failed)? {
-            return Err(JoinError::NotEmpty(data.to_owned()));
+            return Err(ClusterJoinError::NotEmpty(data.to_owned()));
         }
         let text = "A join began here and has not ended: run tiebeamd join again.\n";
-        durable_file::create_new_file(&marker, text.as_bytes(), 0o600).map_err(JoinError::Write)?;
+        durable_file::create_new_file(&marker, text.as_bytes(), 0o600)
+            .map_err(ClusterJoinError::Write)?;
     }
-    let lock = hardening::lock_data_dir(data).map_err(JoinError::Lock)?;
+    let lock = hardening::lock_data_dir(data).map_err(ClusterJoinError::Lock)?;
     if data.join(node_identity::FILE).exists() {
-        return Err(JoinError::NotEmpty(data.to_owned()));
+        return Err(ClusterJoinError::NotEmpty(data.to_owned()));
     }
     for folder in [LOG_FOLDER, SNAPSHOT_FOLDER] {
         match std::fs::remove_dir_all(data.join(folder)) {
@@ -210,8 +211,8 @@ async fn send_join_request(
     master: &str,
     token: &ParsedJoinToken,
     request: &JoinRequest,
-) -> Result<JoinResponse, JoinError> {
-    let body = serde_json::to_vec(request).map_err(|_| JoinError::Response("no request"))?;
+) -> Result<JoinResponse, ClusterJoinError> {
+    let body = serde_json::to_vec(request).map_err(|_| ClusterJoinError::Response("no request"))?;
     let body = bytes::Bytes::from(body);
     let until = Instant::now() + RETRY_TIMEOUT;
     let mut address = master.to_owned();
@@ -231,29 +232,30 @@ async fn send_join_request(
             Ok(reply) if reply.status == 200 => {
                 let answer = serde_json::from_slice(&reply.body);
                 return answer
-                    .map_err(|_| JoinError::Response("it is not of the form it must have"));
+                    .map_err(|_| ClusterJoinError::Response("it is not of the form it must have"));
             }
             Ok(reply) if reply.status == 302 && redirects < REDIRECTS_MAX => {
                 redirects += 1;
                 let there = reply.location.as_deref().and_then(redirect_address);
-                address = there.ok_or(JoinError::Response("its redirect names no address"))?;
+                address =
+                    there.ok_or(ClusterJoinError::Response("its redirect names no address"))?;
                 continue;
             }
             Ok(reply) if [302, 503].contains(&reply.status) => {
                 (parse_error_body(&reply.body), None)
             }
-            Ok(reply) => return Err(JoinError::Refused(parse_error_body(&reply.body))),
+            Ok(reply) => return Err(ClusterJoinError::Refused(parse_error_body(&reply.body))),
             Err(
                 error @ (PinnedHttpsError::Address(_)
                 | PinnedHttpsError::Tls(..)
                 | PinnedHttpsError::Setup(_)),
             ) => {
-                return Err(JoinError::Dial(error));
+                return Err(ClusterJoinError::Dial(error));
             }
             Err(error) => (error.to_string(), Some(error)),
         };
         if Instant::now() >= until {
-            return Err(last.map_or(JoinError::NoMaster(why), JoinError::Dial));
+            return Err(last.map_or(ClusterJoinError::NoMaster(why), ClusterJoinError::Dial));
         }
         // Retry at the node that the operator named, which redirects to the current master.
         (address, redirects) = (master.to_owned(), 0);
@@ -291,8 +293,8 @@ fn verify_response(
     token: &ParsedJoinToken,
     key: &Secret<String>,
     answer: &JoinResponse,
-) -> Result<ValidatedJoinResponse, JoinError> {
-    let wrong = |what: &'static str| JoinError::Response(what);
+) -> Result<ValidatedJoinResponse, ClusterJoinError> {
+    let wrong = |what: &'static str| ClusterJoinError::Response(what);
     let identity = Identity {
         format: node_identity::FORMAT,
         cluster_id: answer.cluster_id.clone(),
@@ -310,7 +312,8 @@ fn verify_response(
     let own = own.ok_or_else(|| wrong("no certificate"))?;
     let node_id = identity.node_id;
     let incarnation = identity.incarnation;
-    let is_own_key = ca::public_key_hash(key).map_err(JoinError::Certificates)? == own.key_hash;
+    let is_own_key =
+        ca::public_key_hash(key).map_err(ClusterJoinError::Certificates)? == own.key_hash;
     if !is_own_key
         || own.holder(&identity.cluster_id) != (CertSubjectIdentity::Node { node_id, incarnation })
     {
@@ -337,13 +340,13 @@ fn check_matches_earlier_join(
     address: &str,
     node: u32,
     entry: &Value,
-) -> Result<(), JoinError> {
+) -> Result<(), ClusterJoinError> {
     let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
     let name = text("name");
     let known = text("address");
     match node == options.node_id && name == options.name && known == address {
         true => Ok(()),
-        false => Err(JoinError::AlreadyAdded { node, name, address: known }),
+        false => Err(ClusterJoinError::AlreadyAdded { node, name, address: known }),
     }
 }
 
@@ -362,27 +365,27 @@ fn write_node_files(
     settings: &Settings,
     answer: &JoinResponse,
     details: ValidatedJoinResponse,
-) -> Result<(), JoinError> {
+) -> Result<(), ClusterJoinError> {
     let data = &options.data;
     let cluster_key = Secret::new(answer.cluster_key.clone());
-    NodeKeys::store_cluster_keys(data, &cluster_key).map_err(JoinError::Keys)?;
+    NodeKeys::store_cluster_keys(data, &cluster_key).map_err(ClusterJoinError::Keys)?;
     let store = |name: &str, pem: &str| {
-        ca::write_certificate(data, name, pem).map_err(JoinError::Certificates)
+        ca::write_certificate(data, name, pem).map_err(ClusterJoinError::Certificates)
     };
     store(ca::CA_CERTIFICATE, &answer.ca)?;
     store(ca::NODE_CERTIFICATE, &answer.certificate)?;
     let text = settings::template::render_settings_file(settings);
     durable_file::replace_atomically(&data.join(settings::FILE), text.as_bytes(), 0o600)
-        .map_err(JoinError::Write)?;
+        .map_err(ClusterJoinError::Write)?;
     let disk = FilesystemRaftDisk::new(data);
     let rng = Box::new(SystemRng);
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, details.meta, &details.snapshot)
-        .map_err(JoinError::Replica)?;
-    details.identity.write_once(data).map_err(JoinError::Identity)?;
+        .map_err(ClusterJoinError::Replica)?;
+    details.identity.write_once(data).map_err(ClusterJoinError::Identity)?;
     let marker = data.join(MARKER);
-    std::fs::remove_file(&marker).map_err(|error| JoinError::Folder(marker, error))?;
-    durable_file::sync_folder(&data.join(keys::FOLDER)).map_err(JoinError::Write)?;
-    durable_file::sync_folder(data).map_err(JoinError::Write)
+    std::fs::remove_file(&marker).map_err(|error| ClusterJoinError::Folder(marker, error))?;
+    durable_file::sync_folder(&data.join(keys::FOLDER)).map_err(ClusterJoinError::Write)?;
+    durable_file::sync_folder(data).map_err(ClusterJoinError::Write)
 }
 
 #[cfg(test)]
@@ -407,7 +410,7 @@ mod tests {
     fn concurrent_joins_of_one_folder_are_refused() {
         let folder = ScratchFolder::new();
         let lock = prepare_data_dir(folder.path()).expect("begun");
-        assert!(matches!(prepare_data_dir(folder.path()), Err(JoinError::Lock(_))));
+        assert!(matches!(prepare_data_dir(folder.path()), Err(ClusterJoinError::Lock(_))));
         drop(lock);
         prepare_data_dir(folder.path()).expect("begun again");
     }

@@ -6,7 +6,7 @@
 //! dev` to run its setup jobs.
 
 use crate::local::cert_parsing::{CertSummary, crypto_provider};
-use crate::local::node_cert_checks;
+use crate::local::node_cert_handshake_checks;
 use crate::service::joining::token::CaPin;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
@@ -164,7 +164,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let summary = CertSummary::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        node_cert_checks::check_chain(leaf, &summary, &roots, &crypto_provider())?;
+        node_cert_handshake_checks::check_chain(leaf, &summary, &roots, &crypto_provider())?;
         let is_node = summary.sans.iter().any(|name| {
             name.strip_prefix("URI:tiebeam://").is_some_and(|rest| rest.contains("/node/"))
         });
@@ -180,7 +180,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::reject_tls12()
+        node_cert_handshake_checks::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -189,7 +189,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        node_cert_checks::verify_tls13_handshake_signature(
+        node_cert_handshake_checks::verify_tls13_handshake_signature(
             &crypto_provider(),
             message,
             leaf,
@@ -198,7 +198,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        node_cert_checks::signature_schemes(&crypto_provider())
+        node_cert_handshake_checks::signature_schemes(&crypto_provider())
     }
 }
 

@@ -17,9 +17,9 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use tiebeam_replica::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, RunningHistoryStore};
+use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 
 /// Initializes a data directory in which node 11 is the only member of cluster `prod`.
 pub(crate) async fn init_single_node_dir() -> ScratchFolder {
@@ -79,7 +79,7 @@ pub(crate) fn append_log_entries(data: &Path, payloads: Vec<Vec<u8>>, commit: u6
     let entries = payloads.into_iter().zip(next..).map(|(payload, index)| RaftLogEntry {
         index,
         term: 3,
-        kind: EntryKind::Normal,
+        kind: RaftLogEntryKind::Normal,
         payload: payload.into(),
     });
     let group = RaftLogWriteBatch {
@@ -96,7 +96,8 @@ pub(crate) fn take_snapshot(data: &Path) {
     let replayed = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
     let history =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data, Some(from)))
+            .unwrap();
     for record in &replayed.records {
         history.handle.archive(record.clone()).unwrap();
     }

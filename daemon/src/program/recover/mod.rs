@@ -18,8 +18,8 @@ pub mod skip_entry;
 mod tests;
 
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::hardening::{self, ProcessOrDataDirError};
-use crate::local::keys::{NodeKeyError, NodeKeys};
+use crate::local::hardening::{self, StartupHardeningError};
+use crate::local::keys::{NodeKeyFilesError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
@@ -40,7 +40,7 @@ use tiebeam_replica::recovery::{self, RaftRecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{
-    History, HistoryError, HistoryOptions, RunningHistoryStore, verify_segments,
+    History, HistoryError, HistoryStoreOpenOptions, RunningHistoryStore, verify_segments,
 };
 
 /// The options of `recover --only-voter`.
@@ -59,7 +59,7 @@ pub struct RecoverOnlyVoterOptions {
 pub enum ClusterRecoveryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
-    Folder(#[source] ProcessOrDataDirError),
+    Folder(#[source] StartupHardeningError),
     /// The node's identity cannot be read or written.
     #[error("this is no node's data folder")]
     Identity(#[source] NodeIdentityFileError),
@@ -98,7 +98,7 @@ pub enum ClusterRecoveryError {
     Settings(#[source] SettingsError),
     /// The keys cannot be used.
     #[error("the keys cannot be used")]
-    Keys(#[source] NodeKeyError),
+    Keys(#[source] NodeKeyFilesError),
     /// A certificate cannot be issued without the CA's key.
     #[error(
         "this node has no usable key of the cluster's CA: with --new-ca it makes a new one, whose \
@@ -268,7 +268,7 @@ fn check_history_against_log(
 
 /// Opens the history as a normal start does, and returns the index of its newest record.
 fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
-    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, None))?;
+    let thread = RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
@@ -361,8 +361,9 @@ fn rewrite_history_tail(
 ) -> Result<State, ClusterRecoveryError> {
     let failed = ClusterRecoveryError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let thread = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(data, Some(from)))
-        .map_err(failed)?;
+    let thread =
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(data, Some(from)))
+            .map_err(failed)?;
     let written = (|| {
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;

@@ -7,7 +7,7 @@
 
 use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
-use crate::local::hardening::{self, ProcessOrDataDirError};
+use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError};
@@ -15,13 +15,13 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
 use tiebeam_core::raft_proposal::{Body, Proposal, ProposalDecodeError};
 use tiebeam_proto::canonical::hex;
-use tiebeam_replica::EntryKind;
+use tiebeam_replica::RaftLogEntryKind;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, LOG_FOLDER, RaftRecoveryError};
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 #[derive(Clone, Debug)]
-pub struct SkipEntryOptions {
+pub struct SkipRaftEntryOptions {
     /// The data folder.
     pub data: PathBuf,
     /// Log index of the entry.
@@ -34,7 +34,7 @@ pub struct SkipEntryOptions {
 pub enum SkipRaftEntryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
-    Folder(#[source] ProcessOrDataDirError),
+    Folder(#[source] StartupHardeningError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] NodeIdentityFileError),
@@ -83,7 +83,7 @@ pub enum SkipRaftEntryError {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum SkipEntryOutcome {
+pub enum SkipRaftEntryOutcome {
     /// The entry was replaced by this invocation of the command.
     Replaced {
         /// SHA-256 of the original entry, in hex. It is the same on all nodes.
@@ -102,7 +102,9 @@ pub enum SkipEntryOutcome {
 ///
 /// # Errors
 /// See [`SkipRaftEntryError`].
-pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRaftEntryError> {
+pub fn skip_entry(
+    options: &SkipRaftEntryOptions,
+) -> Result<SkipRaftEntryOutcome, SkipRaftEntryError> {
     let data = &options.data;
     let index = options.index;
     let identity = Identity::read(data).map_err(SkipRaftEntryError::Identity)?;
@@ -116,12 +118,12 @@ pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRa
     let last = log.last_position().index;
     let entry = log.entries.iter_mut().find(|entry| entry.index == index);
     let entry = entry.ok_or(SkipRaftEntryError::NoEntry { index, last })?;
-    if entry.kind != EntryKind::Normal {
+    if entry.kind != RaftLogEntryKind::Normal {
         return Err(SkipRaftEntryError::NotSkippable(index));
     }
     let decoded = Proposal::decode(&entry.payload);
     if let Ok(Proposal { body: Body::Skipped(skipped), .. }) = &decoded {
-        return Ok(SkipEntryOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
+        return Ok(SkipRaftEntryOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
     }
     if was_entry_applied(data, &offline, index, identity.raft_id()) {
         return Err(SkipRaftEntryError::InHistory(index));
@@ -145,7 +147,7 @@ pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRa
     entry.payload = replacement.encode().into();
     let old_log = format!("log-before-skip-{index}");
     replace_log(data, &old_log, &log)?;
-    Ok(SkipEntryOutcome::Replaced { digest, old_log })
+    Ok(SkipRaftEntryOutcome::Replaced { digest, old_log })
 }
 
 /// Whether this node has already applied the entry at `index`. It has if the history contains more

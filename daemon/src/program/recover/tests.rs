@@ -3,7 +3,9 @@
 use super::fixture::{
     append_log_entries, config_set_proposal, encode_config_changes, init_single_node_dir,
 };
-use super::skip_entry::{SkipEntryOptions, SkipEntryOutcome, SkipRaftEntryError, skip_entry};
+use super::skip_entry::{
+    SkipRaftEntryError, SkipRaftEntryOptions, SkipRaftEntryOutcome, skip_entry,
+};
 use super::*;
 use crate::local::keys::ClusterKeyRingHandle;
 use crate::program::offline_state::OfflineRaftStorage;
@@ -100,7 +102,8 @@ async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
     let history =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     let record =
         history.history.job_record(&format!("11.{GAP}")).unwrap().expect("the record of it");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
@@ -184,10 +187,12 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     let records = RecordGenerator::new().next_jobs(30);
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
     let first =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());
     first.stop().unwrap();
-    let behind = HistoryOptions::for_recovery(folder.path(), Head { index: 21, hash: hash(21) });
+    let behind =
+        HistoryStoreOpenOptions::for_recovery(folder.path(), Head { index: 21, hash: hash(21) });
     let thread = RunningHistoryStore::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     // Record 22 belongs to a read job, so it is pruned.
@@ -205,7 +210,8 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
 async fn an_unreadable_history_is_detected_before_recovery_starts() {
     let folder = survivor_dir().await;
     let history =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     history.handle.archive(RecordGenerator::new().next_job()).unwrap();
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
@@ -224,14 +230,15 @@ async fn an_applied_entry_cannot_be_skipped() {
     let data = folder.path().to_owned();
     let state = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().state;
     append_log_entries(&data, encode_config_changes(&state, 100, 2), 5);
-    let history = RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
+    let history =
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(&data, None)).unwrap();
     for record in OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().records {
         history.handle.archive(record).unwrap();
     }
     history.stop().unwrap();
     for index in [2, 4] {
         let request =
-            SkipEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
+            SkipRaftEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         let refused = skip_entry(&request);
         assert!(matches!(refused, Err(SkipRaftEntryError::InHistory(_))), "{refused:?}");
     }
@@ -244,7 +251,7 @@ async fn an_undecodable_entry_is_skipped_with_an_audit_record() {
     append_log_entries(&data, vec![b"\x09no proposal".to_vec(), b"\x01more".to_vec()], LAST + 2);
     let ask = |index| {
         let asked =
-            SkipEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
+            SkipRaftEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         skip_entry(&asked)
     };
     assert!(matches!(
@@ -253,13 +260,13 @@ async fn an_undecodable_entry_is_skipped_with_an_audit_record() {
     ));
     assert!(matches!(ask(1), Err(SkipRaftEntryError::Applied { snapshot: 1, .. })));
     assert!(matches!(ask(50), Err(SkipRaftEntryError::NoEntry { last, .. }) if last == LAST + 2));
-    let SkipEntryOutcome::Replaced { digest, old_log: kept } = ask(LAST + 1).unwrap() else {
+    let SkipRaftEntryOutcome::Replaced { digest, old_log: kept } = ask(LAST + 1).unwrap() else {
         panic!("skipped before")
     };
     assert!(data.join(kept).is_dir(), "the old log is kept");
     assert_eq!(
         ask(LAST + 1).unwrap(),
-        SkipEntryOutcome::AlreadyReplaced { digest: digest.clone() }
+        SkipRaftEntryOutcome::AlreadyReplaced { digest: digest.clone() }
     );
     ask(LAST + 2).unwrap();
     let replayed = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap();

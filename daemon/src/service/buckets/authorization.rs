@@ -14,17 +14,19 @@ use subtle::ConstantTimeEq;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY};
 use tiebeam_core::job_declaration::Params;
-use tiebeamd_front::bucket_request::{BucketHttpError, BucketOperation, BucketRequest};
+use tiebeamd_front::bucket_request::{
+    BucketEndpointErrorResponse, FileBucketHttpOperation, IncomingFileBucketHttpRequest,
+};
 use tiebeamd_front::service_trait::{AuthenticatedCaller, LoginError, RequestCredentials};
 use zeroize::Zeroizing;
 
-fn login_error() -> BucketHttpError {
+fn login_error() -> BucketEndpointErrorResponse {
     let text = "log in as r or w with the bucket's password, or as a user in exabfsadm";
-    BucketHttpError::new(StatusCode::UNAUTHORIZED, text)
+    BucketEndpointErrorResponse::new(StatusCode::UNAUTHORIZED, text)
 }
 
-fn busy_error() -> BucketHttpError {
-    BucketHttpError::unavailable("too many logins wait to be verified; try again")
+fn busy_error() -> BucketEndpointErrorResponse {
+    BucketEndpointErrorResponse::unavailable("too many logins wait to be verified; try again")
 }
 
 async fn log_in_to_bucket(
@@ -33,7 +35,7 @@ async fn log_in_to_bucket(
     (bucket, key): (&str, &'static str),
     password: &str,
     source: &str,
-) -> Result<Arc<AuthenticatedCaller>, BucketHttpError> {
+) -> Result<Arc<AuthenticatedCaller>, BucketEndpointErrorResponse> {
     let stored =
         decrypt_secret::<String>(engine, state, &[SECTION, bucket, key]).map(Zeroizing::new);
     // Compare digests and not the passwords themselves. Digests have a fixed length, so the
@@ -67,11 +69,11 @@ fn check_user_rights(state: &State, user: &str, bucket: &str) -> Result<(), Stri
 pub(super) async fn authorize(
     engine: &Arc<Engine>,
     state: &State,
-    request: &mut BucketRequest,
+    request: &mut IncomingFileBucketHttpRequest,
     bucket: &str,
-) -> Result<(), BucketHttpError> {
+) -> Result<(), BucketEndpointErrorResponse> {
     let source = format_request_source(request.call.source);
-    let is_read = request.operation == BucketOperation::Read;
+    let is_read = request.operation == FileBucketHttpOperation::Read;
     let (caller, rights) = match request.credentials.take().ok_or_else(login_error)? {
         RequestCredentials::Basic { user, password } if user == "r" || user == "w" => {
             let key = if user == "w" { WRITE_PASSWORD_KEY } else { READ_PASSWORD_KEY };
@@ -91,7 +93,7 @@ pub(super) async fn authorize(
     };
     if let Err(why) = rights {
         engine.auth.audit_denial(&caller.user, &source, &format!("bucket {bucket}"));
-        return Err(BucketHttpError::new(StatusCode::FORBIDDEN, why));
+        return Err(BucketEndpointErrorResponse::new(StatusCode::FORBIDDEN, why));
     }
     if let Some(scheme) = request.scheme {
         let headers = &mut Arc::make_mut(&mut request.call.facts).headers;

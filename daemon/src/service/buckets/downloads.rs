@@ -13,31 +13,33 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::bucket_files::{self, BucketFile};
-use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, SILENCE_MAX};
+use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
+use tiebeamd_front::bucket_request::{BucketEndpointErrorResponse, BucketHttpReply, SILENCE_MAX};
 use tiebeamd_front::http_response::ByteStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 /// Concurrency limits for bucket downloads. Anonymous and authenticated downloads each have their
 /// own limits.
-pub(super) struct BucketDownloadLimits {
+pub(super) struct BucketDownloadConcurrencyLimits {
     transfers: Semaphore,
     /// Limits the number of file chunks in memory, including chunks that wait for a slow client.
     chunks: Semaphore,
 }
 
-impl BucketDownloadLimits {
-    const fn new() -> BucketDownloadLimits {
-        BucketDownloadLimits {
+impl BucketDownloadConcurrencyLimits {
+    const fn new() -> BucketDownloadConcurrencyLimits {
+        BucketDownloadConcurrencyLimits {
             transfers: Semaphore::const_new(TRANSFERS_MAX),
             chunks: Semaphore::const_new(4 * TRANSFERS_MAX),
         }
     }
 }
 
-pub(super) static PUBLIC_DOWNLOADS: BucketDownloadLimits = BucketDownloadLimits::new();
-pub(super) static PRIVATE_DOWNLOADS: BucketDownloadLimits = BucketDownloadLimits::new();
+pub(super) static PUBLIC_DOWNLOADS: BucketDownloadConcurrencyLimits =
+    BucketDownloadConcurrencyLimits::new();
+pub(super) static PRIVATE_DOWNLOADS: BucketDownloadConcurrencyLimits =
+    BucketDownloadConcurrencyLimits::new();
 
 struct DownloadChunkWithPermit {
     bytes: Vec<u8>,
@@ -53,13 +55,13 @@ impl AsRef<[u8]> for DownloadChunkWithPermit {
 const CHUNK_BYTES: u64 = 256 << 10;
 const PATHS_PER_CHUNK: usize = 256;
 
-pub(super) fn list_buckets(state: &State) -> BucketReply {
+pub(super) fn list_buckets(state: &State) -> BucketHttpReply {
     let buckets = bucket_files::configured_buckets(&state.config);
     let text = String::from_iter(buckets.iter().flat_map(|(name, _)| [&**name, "\n"]));
-    BucketReply::Lines(stream::iter([Ok(Bytes::from(text))]).boxed())
+    BucketHttpReply::Lines(stream::iter([Ok(Bytes::from(text))]).boxed())
 }
 
-pub(super) fn list_files(state: &State, bucket: &str) -> BucketReply {
+pub(super) fn list_files(state: &State, bucket: &str) -> BucketHttpReply {
     let files = state.files.clone();
     let prefix = format!("{bucket}/");
     let mut last: Option<Arc<str>> = None;
@@ -72,7 +74,7 @@ pub(super) fn list_files(state: &State, bucket: &str) -> BucketReply {
         }
         (!text.is_empty()).then(|| Ok(Bytes::from(text)))
     });
-    BucketReply::Lines(stream::iter(chunks).boxed())
+    BucketHttpReply::Lines(stream::iter(chunks).boxed())
 }
 
 /// Opens a bucket file for download. If this node has no verified copy of the file, fetches one
@@ -81,12 +83,14 @@ pub(super) async fn open_file(
     engine: &Engine,
     state: &State,
     path: &str,
-    limits: &'static BucketDownloadLimits,
+    limits: &'static BucketDownloadConcurrencyLimits,
     stop: CancellationToken,
-) -> Result<BucketReply, BucketHttpError> {
-    let not_found =
-        || BucketHttpError::new(StatusCode::NOT_FOUND, format!("there is no file {path}"));
-    let content = state.files.get(path).map(BucketFile::content).ok_or_else(not_found)?;
+) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
+    let not_found = || {
+        BucketEndpointErrorResponse::new(StatusCode::NOT_FOUND, format!("there is no file {path}"))
+    };
+    let content =
+        state.files.get(path).map(ReplicatedBucketFileMetadata::content).ok_or_else(not_found)?;
     let permit = acquire_transfer_permit(&limits.transfers).await?;
     let sha256 = content.sha256.to_string();
     let digest = sha256.clone();
@@ -96,19 +100,21 @@ pub(super) async fn open_file(
     };
     let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
     let file = opened.map_err(|error| match error {
-        FileReplicationError::Missing => BucketHttpError::unavailable(format!(
+        FileReplicationError::Missing => BucketEndpointErrorResponse::unavailable(format!(
             "{path} is listed, but no node that answers has it; start them all, or upload it again"
         )),
-        other => BucketHttpError::unavailable(format!("this node cannot get {path}: {other}")),
+        other => BucketEndpointErrorResponse::unavailable(format!(
+            "this node cannot get {path}: {other}"
+        )),
     })?;
     let read = Box::new(move |range| stream_range(file, range, limits, permit, stop));
-    Ok(BucketReply::File { sha256, bytes: content.bytes, read })
+    Ok(BucketHttpReply::File { sha256, bytes: content.bytes, read })
 }
 
 async fn read_chunk(
     file: Arc<File>,
     range: Range<u64>,
-    limits: &'static BucketDownloadLimits,
+    limits: &'static BucketDownloadConcurrencyLimits,
 ) -> io::Result<Bytes> {
     let permit = acquire_transfer_permit(&limits.chunks).await.or(Err(io::ErrorKind::TimedOut))?;
     let read = move || {
@@ -125,7 +131,7 @@ async fn read_chunk(
 fn stream_range(
     file: File,
     range: Range<u64>,
-    limits: &'static BucketDownloadLimits,
+    limits: &'static BucketDownloadConcurrencyLimits,
     permit: SemaphorePermit<'static>,
     stop: CancellationToken,
 ) -> ByteStream {

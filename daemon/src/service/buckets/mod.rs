@@ -11,7 +11,8 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files;
 use tiebeamd_front::bucket_request::{
-    BucketHttpError, BucketOperation, BucketReply, BucketRequest, SILENCE_MAX, UploadBody,
+    BucketEndpointErrorResponse, BucketHttpReply, FileBucketHttpOperation,
+    IncomingBucketUploadBody, IncomingFileBucketHttpRequest, SILENCE_MAX,
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -24,17 +25,21 @@ const READ_INDEX_ATTEMPTS: u32 = 10;
 
 async fn acquire_transfer_permit(
     permits: &'static Semaphore,
-) -> Result<SemaphorePermit<'static>, BucketHttpError> {
+) -> Result<SemaphorePermit<'static>, BucketEndpointErrorResponse> {
     let permit = tokio::time::timeout(SILENCE_MAX, permits.acquire()).await;
     permit.ok().and_then(Result::ok).ok_or_else(|| {
-        BucketHttpError::unavailable(format!("this node runs {TRANSFERS_MAX} transfers; try again"))
+        BucketEndpointErrorResponse::unavailable(format!(
+            "this node runs {TRANSFERS_MAX} transfers; try again"
+        ))
     })
 }
 
 /// Returns the replicated state after a linearizable read, so that a download sees every
 /// acknowledged upload. Without a master, returns this node's local state, so that downloads keep
 /// working without a quorum.
-async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, BucketHttpError> {
+async fn linearizable_or_local_state(
+    engine: &Engine,
+) -> Result<Arc<State>, BucketEndpointErrorResponse> {
     for _ in 0..READ_INDEX_ATTEMPTS {
         if engine.cluster.online_leader().is_none() {
             return Ok(engine.applied.state());
@@ -45,33 +50,33 @@ async fn linearizable_or_local_state(engine: &Engine) -> Result<Arc<State>, Buck
             _ => tokio::time::sleep_until(until).await,
         }
     }
-    Err(BucketHttpError::unavailable("this node is behind the master; use another one"))
+    Err(BucketEndpointErrorResponse::unavailable("this node is behind the master; use another one"))
 }
 
-fn stopping_error() -> BucketHttpError {
-    BucketHttpError::unavailable("this node is stopping; use another one")
+fn stopping_error() -> BucketEndpointErrorResponse {
+    BucketEndpointErrorResponse::unavailable("this node is stopping; use another one")
 }
 
-fn no_bucket_error(name: &str) -> BucketHttpError {
-    let text = bucket_files::BucketUploadError::NoBucket(name.to_owned());
-    BucketHttpError::new(StatusCode::NOT_FOUND, text)
+fn no_bucket_error(name: &str) -> BucketEndpointErrorResponse {
+    let text = bucket_files::BucketFileValidationError::NoBucket(name.to_owned());
+    BucketEndpointErrorResponse::new(StatusCode::NOT_FOUND, text)
 }
 
 pub(super) async fn handle_request(
     engine: Arc<Engine>,
-    mut request: BucketRequest,
-    body: &mut UploadBody,
-) -> Result<BucketReply, BucketHttpError> {
+    mut request: IncomingFileBucketHttpRequest,
+    body: &mut IncomingBucketUploadBody,
+) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     let path = std::mem::take(&mut request.path);
     let bucket = bucket_files::bucket_of(&path);
-    let is_read = request.operation == BucketOperation::Read;
+    let is_read = request.operation == FileBucketHttpOperation::Read;
     let is_listing = is_read && path.strip_suffix('/').unwrap_or(&path) == bucket;
     let checked = match is_listing {
         true if path.is_empty() => Ok(()),
         true => bucket_files::check_bucket_name(bucket),
         false => bucket_files::check_file_path(&path),
     };
-    checked.map_err(|rule| BucketHttpError::new(StatusCode::BAD_REQUEST, rule))?;
+    checked.map_err(|rule| BucketEndpointErrorResponse::new(StatusCode::BAD_REQUEST, rule))?;
     let state = linearizable_or_local_state(&engine).await?;
     // Two kinds of request need no login. One is a read of a public bucket. The other is a request
     // on the BucketFS port for the list of buckets or for an unknown bucket, because BucketFS
@@ -84,17 +89,19 @@ pub(super) async fn handle_request(
     match request.operation {
         _ if path.is_empty() => Ok(downloads::list_buckets(&state)),
         _ if !state.has_bucket(bucket) => Err(no_bucket_error(bucket)),
-        BucketOperation::Read if is_listing => Ok(downloads::list_files(&state, bucket)),
-        BucketOperation::Read => {
+        FileBucketHttpOperation::Read if is_listing => Ok(downloads::list_files(&state, bucket)),
+        FileBucketHttpOperation::Read => {
             let limits = match is_open {
                 true => &downloads::PUBLIC_DOWNLOADS,
                 false => &downloads::PRIVATE_DOWNLOADS,
             };
             downloads::open_file(&engine, &state, &path, limits, request.call.stop).await
         }
-        BucketOperation::Upload => {
+        FileBucketHttpOperation::Upload => {
             upload_and_delete::upload(&engine, request.call, &path, body).await
         }
-        BucketOperation::Delete => upload_and_delete::delete(&engine, &request.call, &path).await,
+        FileBucketHttpOperation::Delete => {
+            upload_and_delete::delete(&engine, &request.call, &path).await
+        }
     }
 }

@@ -18,11 +18,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::bucket_files::{BucketUploadError, FILE_BYTES_MAX, FileDigestAndSize};
+use tiebeam_core::bucket_files::{BucketFileValidationError, FILE_BYTES_MAX, FileDigestAndSize};
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
-use tiebeamd_front::bucket_request::{BucketHttpError, BucketReply, UploadBody};
+use tiebeamd_front::bucket_request::{
+    BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
+};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tiebeamd_store::crash_point::crash_point;
 use tiebeamd_store::file_store::FileStoreCommitReceipt;
@@ -36,28 +38,30 @@ const MASTER_WAIT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const JOB_ATTEMPTS_MAX: u32 = 3;
 
-fn file_put_error_to_http(refusal: BucketUploadError) -> BucketHttpError {
+fn file_put_error_to_http(refusal: BucketFileValidationError) -> BucketEndpointErrorResponse {
     let status = match refusal {
-        BucketUploadError::InvalidPath(_) => StatusCode::BAD_REQUEST,
-        BucketUploadError::NoBucket(_) => StatusCode::NOT_FOUND,
-        BucketUploadError::InTheWay(_) => StatusCode::CONFLICT,
-        BucketUploadError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        BucketUploadError::TooManyFiles => StatusCode::INSUFFICIENT_STORAGE,
+        BucketFileValidationError::InvalidPath(_) => StatusCode::BAD_REQUEST,
+        BucketFileValidationError::NoBucket(_) => StatusCode::NOT_FOUND,
+        BucketFileValidationError::InTheWay(_) => StatusCode::CONFLICT,
+        BucketFileValidationError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        BucketFileValidationError::TooManyFiles => StatusCode::INSUFFICIENT_STORAGE,
     };
-    BucketHttpError::new(status, refusal)
+    BucketEndpointErrorResponse::new(status, refusal)
 }
 
-fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketHttpError {
+fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketEndpointErrorResponse {
     match error.into() {
-        FileReplicationError::DiskFull => BucketHttpError::new(
+        FileReplicationError::DiskFull => BucketEndpointErrorResponse::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "this node's disk has no room for the file; make room, or lower disk.free_bytes_min",
         ),
-        other => BucketHttpError::unavailable(format!("this node cannot store the file: {other}")),
+        other => BucketEndpointErrorResponse::unavailable(format!(
+            "this node cannot store the file: {other}"
+        )),
     }
 }
 
-fn rpc_error_to_http(error: RpcError) -> BucketHttpError {
+fn rpc_error_to_http(error: RpcError) -> BucketEndpointErrorResponse {
     let status = match error.code {
         ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
@@ -65,11 +69,13 @@ fn rpc_error_to_http(error: RpcError) -> BucketHttpError {
         _ if error.is_no_such() => StatusCode::NOT_FOUND,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    BucketHttpError::new(status, error.with_hint())
+    BucketEndpointErrorResponse::new(status, error.with_hint())
 }
 
 /// Reads about `BATCH_BYTES` of the request body. Returns an empty batch at the end of the body.
-async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketHttpError> {
+async fn read_body_batch(
+    body: &mut IncomingBucketUploadBody,
+) -> Result<Bytes, BucketEndpointErrorResponse> {
     let mut batch = Vec::new();
     while batch.len() < BATCH_BYTES
         && let Some(chunk) = body.next_chunk().await?
@@ -82,15 +88,15 @@ async fn read_body_batch(body: &mut UploadBody) -> Result<Bytes, BucketHttpError
 /// Streams the body into this node's store.
 async fn receive_upload(
     engine: &Engine,
-    body: &mut UploadBody,
-) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketHttpError> {
+    body: &mut IncomingBucketUploadBody,
+) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketEndpointErrorResponse> {
     let mut file = with_file_store(engine, |store| store.begin_receive())
         .await
         .map_err(store_error_to_http)?;
     let mut batch = read_body_batch(body).await?;
     while !batch.is_empty() {
         if file.bytes() + batch.len() as u64 > FILE_BYTES_MAX {
-            return Err(file_put_error_to_http(BucketUploadError::TooLarge));
+            return Err(file_put_error_to_http(BucketFileValidationError::TooLarge));
         }
         if !fetch::has_room_for(engine, batch.len() as u64) {
             return Err(store_error_to_http(FileReplicationError::DiskFull));
@@ -108,15 +114,16 @@ async fn receive_upload(
     Ok((content, receipt))
 }
 
-async fn wait_for_master(engine: &Engine) -> Result<(), BucketHttpError> {
+async fn wait_for_master(engine: &Engine) -> Result<(), BucketEndpointErrorResponse> {
     let elected = async {
         while engine.cluster.online_leader().is_none() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     let waited = tokio::time::timeout(MASTER_WAIT, elected).await;
-    waited
-        .map_err(|_| BucketHttpError::unavailable("there is no master now, so no file can change"))
+    waited.map_err(|_| {
+        BucketEndpointErrorResponse::unavailable("there is no master now, so no file can change")
+    })
 }
 
 /// Runs `file_put` or `file_delete` on the master, then waits until the reachable members have
@@ -127,9 +134,10 @@ async fn run_file_job(
     job: &str,
     path: &str,
     mut params: Value,
-) -> Result<BucketReply, BucketHttpError> {
+) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     params["path"] = json!(path);
-    let request_id = engine.keys.cluster.generate_nonce().map_err(BucketHttpError::unavailable)?;
+    let request_id =
+        engine.keys.cluster.generate_nonce().map_err(BucketEndpointErrorResponse::unavailable)?;
     let arguments = vec![json!(job), json!({"params": params, "request_id": request_id})];
     let mut attempts = 1;
     let answer = loop {
@@ -144,28 +152,36 @@ async fn run_file_job(
             answer => break answer.map_err(rpc_error_to_http)?,
         }
     };
-    let result = ResultObject::deserialize(answer).map_err(BucketHttpError::unavailable)?;
+    let result =
+        ResultObject::deserialize(answer).map_err(BucketEndpointErrorResponse::unavailable)?;
     let ResultObject { result_jobid: job, result_desc: why, .. } = result;
     match result.result_code {
         0 => crash_point("upload.job.after"),
         UNFINISHED => {
-            return Err(BucketHttpError::unavailable(format!("job {job} has not ended yet")));
+            return Err(BucketEndpointErrorResponse::unavailable(format!(
+                "job {job} has not ended yet"
+            )));
         }
-        _ => return Err(BucketHttpError::new(StatusCode::CONFLICT, format!("job {job}: {why}"))),
+        _ => {
+            return Err(BucketEndpointErrorResponse::new(
+                StatusCode::CONFLICT,
+                format!("job {job}: {why}"),
+            ));
+        }
     }
     let request = BucketFileSyncRequest { path: path.to_owned(), job };
     call.stop
         .run_until_cancelled(upload_replication::sync_file_on_online_members(engine, &request))
         .await;
-    Ok(BucketReply::Done)
+    Ok(BucketHttpReply::Done)
 }
 
 pub(super) async fn upload(
     engine: &Arc<Engine>,
     mut call: RpcCallContext,
     path: &str,
-    body: &mut UploadBody,
-) -> Result<BucketReply, BucketHttpError> {
+    body: &mut IncomingBucketUploadBody,
+) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     let announced = body.content_length().unwrap_or(0);
     engine.applied.state().check_bucket_upload(path, announced).map_err(file_put_error_to_http)?;
     if !fetch::has_room_for(engine, announced) {
@@ -178,8 +194,8 @@ pub(super) async fn upload(
         crash_point("upload.store.after");
         upload_replication::store_on_majority(engine, content, receipt).await.map_err(
             |refusal| match refusal.has_full_disk {
-                true => BucketHttpError::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
-                false => BucketHttpError::unavailable(refusal),
+                true => BucketEndpointErrorResponse::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
+                false => BucketEndpointErrorResponse::unavailable(refusal),
             },
         )?;
         crash_point("upload.majority.after");
@@ -199,6 +215,6 @@ pub(super) async fn delete(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     path: &str,
-) -> Result<BucketReply, BucketHttpError> {
+) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     run_file_job(engine, call, "file_delete", path, json!({})).await
 }

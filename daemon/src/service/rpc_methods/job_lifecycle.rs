@@ -191,7 +191,10 @@ async fn job_exec(
 
 /// The log index of a job's config change, if the change is not yet marked committed.
 fn uncommitted_change_log_index(engine: &Engine, id: &str) -> Option<u64> {
-    tiebeam_executor::commit_wait::change_index_awaiting_members(&engine.applied.state(), id)
+    tiebeam_executor::change_propagation_wait::change_index_awaiting_members(
+        &engine.applied.state(),
+        id,
+    )
 }
 
 /// Waits until the config change of an ended job is committed, and returns the job's result. A node

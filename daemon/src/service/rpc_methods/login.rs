@@ -16,7 +16,7 @@ use tiebeam_core::State;
 use tiebeam_core::general_settings;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::{Body, REVOKED_MAX, RevokeTokenProposal};
+use tiebeam_core::raft_proposal::{Body, REVOKED_MAX, RevokeBearerTokenProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
 use tiebeamd_front::service_trait::{RequestCredentials, RpcCallContext, RpcMethodPlacement};
@@ -122,7 +122,8 @@ async fn user_logout(
     if is_crowded && !engine.logouts.try_consume(&claims.user, 1, LOGOUTS_PER_HOUR) {
         return Err(logout_limit_error());
     }
-    let revoke = RevokeTokenProposal { token: claims.id.clone(), expires_us: claims.expires_us };
+    let revoke =
+        RevokeBearerTokenProposal { token: claims.id.clone(), expires_us: claims.expires_us };
     engine
         .proposer
         .propose(Body::Revoke(revoke))

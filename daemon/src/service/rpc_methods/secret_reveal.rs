@@ -10,7 +10,7 @@ use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use crate::pipeline::submit::format_request_source;
 use serde_json::Value;
-use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::config_tree::ConfigTreeNode;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::{ConfigPath, feature_level};
 use tiebeam_proto::{ErrorCode, RpcError};
@@ -52,7 +52,10 @@ pub(super) fn path_to_reveal(
 
 /// Replaces each secret's hash in the job output `shown` with the encrypted secret at the same path
 /// in the config node `current`. Returns `None` if a secret has changed since the job read it.
-fn replace_hashes_with_ciphertexts(shown: &mut Value, current: Option<&ConfigNode>) -> Option<()> {
+fn replace_hashes_with_ciphertexts(
+    shown: &mut Value,
+    current: Option<&ConfigTreeNode>,
+) -> Option<()> {
     let is_commitment = |members: &serde_json::Map<String, Value>| {
         let digest = members.get("secret").and_then(Value::as_str);
         members.len() == 1 && digest.is_some_and(|digest| digest.starts_with("sha256:"))

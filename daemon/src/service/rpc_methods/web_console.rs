@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::engine::login_codes::LoginOrDownloadCodeGrant;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tiebeam_core::public_url::PublicUrl;
+use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_proto::yaml::{self, YamlError};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext, RpcMethodPlacement};
@@ -85,8 +85,8 @@ fn issue_console_code(
     // public URL only if this call arrived through it, and otherwise this node's advertised
     // address.
     let host = call.facts.headers.get("host").map(|host| format!("https://{host}"));
-    let called = host.as_deref().and_then(PublicUrl::parse);
-    let base = match PublicUrl::from_config(&engine.applied.state().config) {
+    let called = host.as_deref().and_then(WebConsolePublicUrl::parse);
+    let base = match WebConsolePublicUrl::from_config(&engine.applied.state().config) {
         Some(public) if called.is_some_and(|called| called.origin == public.origin) => public.base,
         _ => format!("https://{}", settings.advertised_address()),
     };

@@ -71,7 +71,7 @@ impl LeaderLearnerPair {
         let (role, _) = watch::channel(RaftLeadershipView::default());
         let outbox = Arc::new(RecordingOutbox::default());
         let first = LogPosition { index: 1, term: 1 };
-        let knobs = RaftThreadOptions {
+        let knobs = RaftThreadStartupState {
             tick: Duration::from_millis(100),
             floor: first.index,
             snapshot: SnapshotCompactionPoint { index: first.index, record: 0 },

@@ -15,7 +15,7 @@ pub mod job_references;
 
 use crate::durable_file::{self, DurableFileWriteError};
 use crate::incoming_file::{IncomingFile, digest_of};
-use crate::keyed_limiter::{KeyedLimiter, KeyedPermit};
+use crate::keyed_limiter::{KeyedPermit, OneTaskPerKeyLimiter};
 use job_references::JobsReferencingBlob;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -72,7 +72,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> B
 pub struct BlobStore {
     folder: PathBuf,
     shared: Arc<BlobStoreState>,
-    fetch_limit: Arc<KeyedLimiter>,
+    fetch_limit: Arc<OneTaskPerKeyLimiter>,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl BlobStore {
     /// Creates the store for `<data>/blobs`. Create only one store per directory and clone it,
     /// because the clones share a lock.
     pub fn new(data: &Path) -> BlobStore {
-        let fetch_limit = KeyedLimiter::new(FETCHES_MAX);
+        let fetch_limit = OneTaskPerKeyLimiter::new(FETCHES_MAX);
         BlobStore { folder: data.join("blobs"), shared: Arc::default(), fetch_limit }
     }
 

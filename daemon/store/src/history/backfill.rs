@@ -44,7 +44,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use tiebeam_proto::chain::{self, GENESIS, Hash};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BackfillError {
+pub enum HistoryBackfillChainError {
     /// The hash of the batch's last record is not the one that the next record links to.
     #[error("record {0} is not the one that the next record follows")]
     EndMismatch(u64),
@@ -60,7 +60,7 @@ pub enum BackfillError {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackfillOutcome {
+pub enum HistoryBackfillStoreOutcome {
     /// The batch was verified and stored.
     Stored { records: u64 },
     /// The batch is not needed, because a newer gap has opened or the history's retention floor has
@@ -78,7 +78,7 @@ struct MissingHistoryRange {
 
 /// A fetched batch of history records that is stored in a `.part` file.
 #[derive(Debug)]
-struct StoredBackfillBatch {
+struct StoredHistoryBackfillBatch {
     first: u64,
     last: u64,
     previous: Hash,
@@ -90,7 +90,7 @@ struct StoredBackfillBatch {
 pub(super) struct FetchedBackfillBatches {
     segment_set: Arc<HistorySegmentSet>,
     segment_bytes: u64,
-    batches: VecDeque<StoredBackfillBatch>,
+    batches: VecDeque<StoredHistoryBackfillBatch>,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
@@ -121,18 +121,21 @@ impl HistoryWriterHandle {
     /// # Errors
     /// [`HistoryError::Mismatch`] if the batch fails verification, or an I/O error. Both leave the
     /// gap unchanged.
-    pub fn backfill(&self, batch: &HistoryBackfillBatch) -> Result<BackfillOutcome, HistoryError> {
+    pub fn backfill(
+        &self,
+        batch: &HistoryBackfillBatch,
+    ) -> Result<HistoryBackfillStoreOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
         let mut filler = self.lock_backfill();
         let filled = filler.add_batch(&self.shared, batch);
         metrics.collected.store(filler.fetched_record_count(), Relaxed);
         drop(filler);
         match &filled {
-            Ok(BackfillOutcome::Stored { records }) => {
+            Ok(HistoryBackfillStoreOutcome::Stored { records }) => {
                 metrics.filled.fetch_add(*records, Relaxed);
             }
             Err(HistoryError::Mismatch(_)) => drop(metrics.mismatches.fetch_add(1, Relaxed)),
-            Ok(BackfillOutcome::NotWanted) | Err(_) => {}
+            Ok(HistoryBackfillStoreOutcome::NotWanted) | Err(_) => {}
         }
         filled
     }
@@ -143,12 +146,12 @@ impl FetchedBackfillBatches {
         &mut self,
         shared: &HistorySharedState,
         batch: &HistoryBackfillBatch,
-    ) -> Result<BackfillOutcome, HistoryError> {
+    ) -> Result<HistoryBackfillStoreOutcome, HistoryError> {
         let Some(wanted) = self.reconcile_and_find_gap(shared)? else {
-            return Ok(BackfillOutcome::NotWanted);
+            return Ok(HistoryBackfillStoreOutcome::NotWanted);
         };
         if batch.last_index() != wanted.to || batch.first_index() < wanted.from {
-            return Ok(BackfillOutcome::NotWanted);
+            return Ok(HistoryBackfillStoreOutcome::NotWanted);
         }
         let reads_below = shared.reads.hidden_below();
         let digests_from = shared.reads.digest_chain_start().0;
@@ -161,7 +164,9 @@ impl FetchedBackfillBatches {
             // are due for pruning.
             let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
         }
-        Ok(BackfillOutcome::Stored { records: batch.last_index() + 1 - batch.first_index() })
+        Ok(HistoryBackfillStoreOutcome::Stored {
+            records: batch.last_index() + 1 - batch.first_index(),
+        })
     }
 }
 
@@ -172,23 +177,23 @@ fn verify_batch(
     block: &HistoryRecordBlock,
     anchor: &Hash,
     (reads_below, digests_from): (u64, u64),
-) -> Result<(), BackfillError> {
+) -> Result<(), HistoryBackfillChainError> {
     let lacks_digest = |record: &HistoryBlockRecord<'_>| {
         record.digest.is_none() && digests_from > 0 && record.index >= digests_from
     };
     if block.last_record_hash() != *anchor {
-        return Err(BackfillError::EndMismatch(block.last_record_index()));
+        return Err(HistoryBackfillChainError::EndMismatch(block.last_record_index()));
     }
     for record in block.records() {
         if record.index == 1 && record.previous != GENESIS {
-            return Err(BackfillError::NotGenesis);
+            return Err(HistoryBackfillChainError::NotGenesis);
         }
         match record.canonical {
             Some(bytes) if chain::hash(&record.previous, bytes) != record.this => {
-                return Err(BackfillError::HashMismatch(record.index));
+                return Err(HistoryBackfillChainError::HashMismatch(record.index));
             }
             None if record.index >= reads_below || lacks_digest(&record) => {
-                return Err(BackfillError::Pruned(record.index));
+                return Err(HistoryBackfillChainError::Pruned(record.index));
             }
             Some(_) | None => {}
         }
@@ -210,13 +215,13 @@ impl FetchedBackfillBatches {
         let folder = &segment_set.folder;
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
-        let mut batches: VecDeque<StoredBackfillBatch> = VecDeque::new();
+        let mut batches: VecDeque<StoredHistoryBackfillBatch> = VecDeque::new();
         let mut paths = list_folder(folder)?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "part"));
         paths.sort_unstable_by(|one, other| other.cmp(one));
         for path in paths {
             let part = read_batch_file(&path).filter(|part| {
-                let below = |above: &StoredBackfillBatch| part.last + 1 == above.first;
+                let below = |above: &StoredHistoryBackfillBatch| part.last + 1 == above.first;
                 batches.front().is_none_or(|a| below(a) && part.head == a.previous)
             });
             match part {
@@ -295,7 +300,7 @@ impl FetchedBackfillBatches {
         create_file(&draft)?.write_all(&bytes).map_err(HistoryError::io("write", &draft))?;
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
         let previous = batch.stored_record(batch.first).map_or(GENESIS, |kept| kept.previous);
-        self.batches.push_front(StoredBackfillBatch {
+        self.batches.push_front(StoredHistoryBackfillBatch {
             first: batch.first,
             last: batch.last_record_index(),
             previous,
@@ -404,10 +409,10 @@ fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(HistoryBlockHeader, &'
 
 /// Reads the record range and the boundary hashes of a batch's `.part` file. Returns `None` if the
 /// file is incomplete or corrupt.
-fn read_batch_file(path: &Path) -> Option<StoredBackfillBatch> {
+fn read_batch_file(path: &Path) -> Option<StoredHistoryBackfillBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = segment_scan::scan_segment(path, first, true).ok()?;
-    (scan.torn == 0 && scan.last >= first).then_some(StoredBackfillBatch {
+    (scan.torn == 0 && scan.last >= first).then_some(StoredHistoryBackfillBatch {
         first,
         last: scan.last,
         previous: scan.previous,

@@ -98,7 +98,7 @@ struct ParsedHistoryRecordFields {
     audit: Option<String>,
     event: Option<String>,
     clock_offset_us: Option<i64>,
-    tree: Option<ConfigTreeRecordFields>,
+    tree: Option<ConfigHistoryRecordRevision>,
     name: Option<String>,
     user: Option<String>,
     reason: Option<String>,
@@ -106,21 +106,21 @@ struct ParsedHistoryRecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<IndexedSchedulingFields>,
+    scheduling: Option<JobRecordSchedulingMaster>,
     stages: Option<JobStageTimes>,
     #[serde(default)]
-    commands: Vec<IndexedCommandFields>,
+    commands: Vec<IndexedJobCommandNodeId>,
     result: Option<IndexedJobResultFields>,
     time: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct ConfigTreeRecordFields {
+struct ConfigHistoryRecordRevision {
     revision: u64,
 }
 
 #[derive(Deserialize)]
-struct IndexedSchedulingFields {
+struct JobRecordSchedulingMaster {
     master: u32,
 }
 
@@ -132,7 +132,7 @@ struct JobStageTimes {
 }
 
 #[derive(Deserialize)]
-struct IndexedCommandFields {
+struct IndexedJobCommandNodeId {
     node: u32,
 }
 

@@ -67,14 +67,16 @@ pub mod fixture;
 #[cfg(test)]
 mod tests;
 
-pub use backfill::{BackfillError, BackfillOutcome};
+pub use backfill::{HistoryBackfillChainError, HistoryBackfillStoreOutcome};
 pub use hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexWriteBatch, IndexRow, SledHotIndex,
 };
 pub use index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
 pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_touches_config_path};
-pub use options::HistoryOptions;
-pub use record_transfer_format::{BATCH_BYTES, BackfillBatchDecodeError, HistoryBackfillBatch};
+pub use options::HistoryStoreOpenOptions;
+pub use record_transfer_format::{
+    BATCH_BYTES, HistoryBackfillBatch, HistoryBackfillBatchDecodeError,
+};
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};
 pub use search_filter::{
     HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest, JobListingOptions,
@@ -144,7 +146,7 @@ pub enum HistoryError {
     },
     /// The records that a peer sent do not fit the range that this node is missing.
     #[error("a parcel of records does not fit")]
-    Mismatch(#[source] BackfillError),
+    Mismatch(#[source] HistoryBackfillChainError),
     /// The hot index failed.
     #[error("the hot index failed")]
     Index(#[source] HotIndexError),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tiebeam_proto::chain::Head;
 
 #[derive(Clone, Debug)]
-pub struct HistoryOptions {
+pub struct HistoryStoreOpenOptions {
     /// `<data>/history`.
     pub folder: PathBuf,
     /// `<data>/index`.
@@ -22,10 +22,13 @@ pub struct HistoryOptions {
     pub segment_bytes: u64,
 }
 
-impl HistoryOptions {
+impl HistoryStoreOpenOptions {
     /// Options for a history in `<data>/history` and `<data>/index`, with default sizes.
-    pub fn in_data_dir(data_folder: &std::path::Path, expected: Option<Head>) -> HistoryOptions {
-        HistoryOptions {
+    pub fn in_data_dir(
+        data_folder: &std::path::Path,
+        expected: Option<Head>,
+    ) -> HistoryStoreOpenOptions {
+        HistoryStoreOpenOptions {
             folder: data_folder.join("history"),
             index_folder: data_folder.join("index"),
             expected,
@@ -37,7 +40,10 @@ impl HistoryOptions {
     /// Options for a node that recovers from a snapshot. `head` is the newest history record
     /// according to that snapshot. Missing records before `head` count as a gap to fill, because
     /// the snapshot may come from a peer. Records after `head` are retained.
-    pub fn for_recovery(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
-        HistoryOptions { keep_beyond: true, ..HistoryOptions::in_data_dir(data_folder, Some(head)) }
+    pub fn for_recovery(data_folder: &std::path::Path, head: Head) -> HistoryStoreOpenOptions {
+        HistoryStoreOpenOptions {
+            keep_beyond: true,
+            ..HistoryStoreOpenOptions::in_data_dir(data_folder, Some(head))
+        }
     }
 }

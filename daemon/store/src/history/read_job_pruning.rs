@@ -17,7 +17,7 @@ use super::block_format::{
 };
 use super::index_fields::HistoryRecordIndexFields;
 use super::lookup::HistorySharedState;
-use super::segment_index::SegmentIndex;
+use super::segment_index::HistorySegmentIndexFile;
 use super::segment_index_writer::{self, sync_folder};
 use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path,
@@ -263,7 +263,7 @@ impl SegmentRewriteFiles {
             .and_then(|()| rename(&self.index, &index))
             .and_then(|()| remove_if_exists(&aside))
             .and_then(|()| sync_folder(&segment_set.folder))
-            .and_then(|()| SegmentIndex::open(&index, pruned.read_lock_extent().bytes))
+            .and_then(|()| HistorySegmentIndexFile::open(&index, pruned.read_lock_extent().bytes))
             .map(|sealed| sealed.map(Arc::new));
         if let Ok(Some(sealed)) = &installed {
             pruned.update_extent(|extent| {
@@ -295,14 +295,14 @@ type RecordOrDigest = Result<Vec<u8>, Option<Hash>>;
 
 /// The records collected for the next block, and their total size.
 #[derive(Default)]
-struct PrunedBlockBuilder {
+struct PrunedHistoryBlockBuilder {
     first: u64,
     previous: Hash,
     records: Vec<(Hash, RecordOrDigest)>,
     bytes: usize,
 }
 
-impl PrunedBlockBuilder {
+impl PrunedHistoryBlockBuilder {
     /// Adds a record, or only its hash if it is pruned. If `digests` is set, a newly pruned record
     /// also leaves its digest.
     fn add(&mut self, stored: &HistoryBlockRecord<'_>, digests: bool) {
@@ -344,7 +344,7 @@ impl PrunedBlockBuilder {
             extent.locations.push(HistoryBlockLocation { first: self.first, offset });
             extent.bytes = offset + bytes.len() as u64;
         });
-        *self = PrunedBlockBuilder::default();
+        *self = PrunedHistoryBlockBuilder::default();
         Ok(())
     }
 }
@@ -368,7 +368,7 @@ fn write_pruned_copy(
     let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
         .map_err(HistoryError::io("compress for", &draft.path))?;
     let source = old.open()?;
-    let mut builder = PrunedBlockBuilder::default();
+    let mut builder = PrunedHistoryBlockBuilder::default();
     let mut head = (old.first.saturating_sub(1), GENESIS);
     for location in old.block_locations()? {
         if stop.load(Relaxed) {

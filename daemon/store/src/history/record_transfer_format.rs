@@ -30,7 +30,7 @@ const VERSION: u8 = 1;
 pub struct HistoryBackfillBatch(pub(super) HistoryRecordBlock);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BackfillBatchDecodeError {
+pub enum HistoryBackfillBatchDecodeError {
     /// The sender has none of the records that were asked for.
     #[error("it is empty")]
     Empty,
@@ -46,23 +46,25 @@ impl HistoryBackfillBatch {
     /// Reads a batch.
     ///
     /// # Errors
-    /// [`BackfillBatchDecodeError`].
-    pub fn decode(bytes: &[u8]) -> Result<HistoryBackfillBatch, BackfillBatchDecodeError> {
-        let (version, block) = bytes.split_first().ok_or(BackfillBatchDecodeError::Empty)?;
+    /// [`HistoryBackfillBatchDecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<HistoryBackfillBatch, HistoryBackfillBatchDecodeError> {
+        let (version, block) = bytes.split_first().ok_or(HistoryBackfillBatchDecodeError::Empty)?;
         if *version != VERSION {
-            return Err(BackfillBatchDecodeError::Version(*version));
+            return Err(HistoryBackfillBatchDecodeError::Version(*version));
         }
         let (head, stored) = block
             .split_first_chunk::<HEADER_BYTES>()
-            .ok_or(BackfillBatchDecodeError::Broken("it is cut off"))?;
+            .ok_or(HistoryBackfillBatchDecodeError::Broken("it is cut off"))?;
         let header = HistoryBlockHeader::parse(head)
-            .ok_or(BackfillBatchDecodeError::Broken("no block begins it"))?;
+            .ok_or(HistoryBackfillBatchDecodeError::Broken("no block begins it"))?;
         if header.raw_bytes > BATCH_RAW_BYTES_MAX {
-            return Err(BackfillBatchDecodeError::Broken("it is larger than a parcel may be"));
+            return Err(HistoryBackfillBatchDecodeError::Broken(
+                "it is larger than a parcel may be",
+            ));
         }
         HistoryRecordBlock::decode(&header, stored)
             .map(HistoryBackfillBatch)
-            .map_err(BackfillBatchDecodeError::Broken)
+            .map_err(HistoryBackfillBatchDecodeError::Broken)
     }
 
     /// The bytes for the wire.
@@ -154,10 +156,13 @@ mod tests {
     #[test]
     fn an_incomplete_batch_is_refused() {
         let encoded = batch().encode().unwrap();
-        assert_eq!(HistoryBackfillBatch::decode(&[]).unwrap_err(), BackfillBatchDecodeError::Empty);
+        assert_eq!(
+            HistoryBackfillBatch::decode(&[]).unwrap_err(),
+            HistoryBackfillBatchDecodeError::Empty
+        );
         assert_eq!(
             HistoryBackfillBatch::decode(&[2, 0]).unwrap_err(),
-            BackfillBatchDecodeError::Version(2)
+            HistoryBackfillBatchDecodeError::Version(2)
         );
         for cut in 1..encoded.len() {
             assert!(HistoryBackfillBatch::decode(&encoded[..cut]).is_err(), "{cut}");

@@ -13,7 +13,7 @@ use super::hot_index::{HotIndexError, block_summary_key};
 use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::lookup::History;
 use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
-use super::segment_index::{SegmentIndex, lookup_posting_list};
+use super::segment_index::{HistorySegmentIndexFile, lookup_posting_list};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
 use super::segment_reader::HistorySegment;
 use serde_json::Value;
@@ -215,7 +215,7 @@ impl History {
 fn search_sealed_segment(
     walk: &mut HistorySearchState<'_>,
     segment: &Arc<HistorySegment>,
-    sealed: &SegmentIndex,
+    sealed: &HistorySegmentIndexFile,
 ) -> Result<SearchControlFlow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {

@@ -150,7 +150,7 @@ impl SegmentIndexFooter {
 
 /// An index file.
 #[derive(Debug)]
-pub(super) struct SegmentIndex {
+pub(super) struct HistorySegmentIndexFile {
     path: PathBuf,
     pub(super) footer: SegmentIndexFooter,
     /// Whether the checksums of all sections have been verified.
@@ -164,12 +164,12 @@ pub(super) struct HistoryBlockSummaryLocation {
     bytes: u32,
 }
 
-impl SegmentIndex {
+impl HistorySegmentIndexFile {
     /// Opens an index file. Returns `None` if the file is missing or does not match the segment.
     pub(super) fn open(
         path: &Path,
         segment_bytes: u64,
-    ) -> Result<Option<SegmentIndex>, HistoryError> {
+    ) -> Result<Option<HistorySegmentIndexFile>, HistoryError> {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -184,7 +184,7 @@ impl SegmentIndex {
         let footer = SegmentIndexFooter::decode(&bytes)
             .filter(|footer| footer.segment_bytes == segment_bytes);
         let verified = AtomicBool::new(false);
-        Ok(footer.map(|footer| SegmentIndex { path: path.to_owned(), footer, verified }))
+        Ok(footer.map(|footer| HistorySegmentIndexFile { path: path.to_owned(), footer, verified }))
     }
 
     /// Bytes of the file.

@@ -8,7 +8,8 @@ use super::HistoryError;
 use super::block_summary;
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index::{
-    HistoryIndexSectionSpan, SECTIONS, SegmentIndex, SegmentIndexFooter, SegmentIndexSectionKind,
+    HistoryIndexSectionSpan, HistorySegmentIndexFile, SECTIONS, SegmentIndexFooter,
+    SegmentIndexSectionKind,
 };
 use super::segment_reader::{HistoryBlockLocation, HistorySegment, index_path};
 use crate::durable_file;
@@ -31,7 +32,7 @@ pub(super) fn build_index_file(
     segment: &HistorySegment,
     locations: &[HistoryBlockLocation],
     stop: &AtomicBool,
-) -> Result<SegmentIndex, HistoryError> {
+) -> Result<HistorySegmentIndexFile, HistoryError> {
     let folder = segment.path.parent().unwrap_or(Path::new("."));
     let path = index_path(folder, segment.first);
     let draft = path.with_extension(format!("{:?}.tmp", std::thread::current().id()));
@@ -39,7 +40,7 @@ pub(super) fn build_index_file(
     fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
     sync_folder(folder)?;
     let bytes = segment.read_lock_extent().bytes;
-    SegmentIndex::open(&path, bytes)?
+    HistorySegmentIndexFile::open(&path, bytes)?
         .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
 }
 

@@ -5,7 +5,7 @@
 //! table only after it is completely written. The writer is [`super::segment_writer`].
 
 use super::block_format::{HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock};
-use super::segment_index::SegmentIndex;
+use super::segment_index::HistorySegmentIndexFile;
 use super::{HistoryError, segment_index_writer, segment_scan};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -35,7 +35,7 @@ pub(super) struct HistorySegmentExtent {
     /// because its index file then holds the locations.
     pub(super) locations: Vec<HistoryBlockLocation>,
     /// The index file, once the segment is sealed.
-    pub(super) sealed: Option<Arc<SegmentIndex>>,
+    pub(super) sealed: Option<Arc<HistorySegmentIndexFile>>,
 }
 
 /// A segment of the history.
@@ -93,7 +93,7 @@ impl HistorySegment {
     }
 
     /// The index file, if the segment is sealed.
-    pub(super) fn index_file_if_sealed(&self) -> Option<Arc<SegmentIndex>> {
+    pub(super) fn index_file_if_sealed(&self) -> Option<Arc<HistorySegmentIndexFile>> {
         self.read_lock_extent().sealed.clone()
     }
 
@@ -162,7 +162,7 @@ impl HistorySegment {
     /// corrupt file is rebuilt from the segment.
     pub(super) fn verify_or_rebuild_index(
         &self,
-    ) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
+    ) -> Result<Option<Arc<HistorySegmentIndexFile>>, HistoryError> {
         let Some(sealed) = self.index_file_if_sealed() else {
             return Ok(None);
         };

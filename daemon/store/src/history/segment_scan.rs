@@ -35,7 +35,7 @@ pub(super) fn scan_segment(
     first: u64,
     tail: bool,
 ) -> Result<HistorySegmentScanResult, HistoryError> {
-    let mut window = ChunkedFileReader::open(path)?;
+    let mut window = BufferedHistorySegmentReader::open(path)?;
     let length = window.length;
     let mut scan = HistorySegmentScanResult {
         locations: Vec::new(),
@@ -82,7 +82,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 
 /// A buffered reader for a segment file. It reads large chunks, because a block can be as small as
 /// one record and one system call per block would be slow.
-struct ChunkedFileReader<'a> {
+struct BufferedHistorySegmentReader<'a> {
     file: File,
     path: &'a Path,
     length: u64,
@@ -91,11 +91,11 @@ struct ChunkedFileReader<'a> {
     bytes: Vec<u8>,
 }
 
-impl<'a> ChunkedFileReader<'a> {
-    fn open(path: &'a Path) -> Result<ChunkedFileReader<'a>, HistoryError> {
+impl<'a> BufferedHistorySegmentReader<'a> {
+    fn open(path: &'a Path) -> Result<BufferedHistorySegmentReader<'a>, HistoryError> {
         let file = File::open(path).map_err(HistoryError::io("open", path))?;
         let length = file.metadata().map_err(HistoryError::io("read", path))?.len();
-        Ok(ChunkedFileReader { file, path, length, begin: 0, bytes: Vec::new() })
+        Ok(BufferedHistorySegmentReader { file, path, length, begin: 0, bytes: Vec::new() })
     }
 
     /// Returns `count` bytes at `offset`, or `None` if the file is too short.
@@ -136,7 +136,7 @@ impl<'a> ChunkedFileReader<'a> {
 /// Checks the bytes after the last valid block. Fails if they are corruption rather than a torn
 /// tail.
 fn reject_unless_torn_tail(
-    window: &mut ChunkedFileReader,
+    window: &mut BufferedHistorySegmentReader,
     from: u64,
     tail: bool,
 ) -> Result<(), HistoryError> {

@@ -11,7 +11,7 @@
 use super::HistoryError;
 use super::block_format::{HistoryRecordBlock, ZSTD_LEVEL};
 use super::retention;
-use super::segment_index::SegmentIndex;
+use super::segment_index::HistorySegmentIndexFile;
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{
     HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
@@ -416,7 +416,7 @@ fn load_segments(
         let tail = nth + 1 == files.len();
         let path = segment_path(folder, *first);
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
-        let sealed = SegmentIndex::open(&index_path(folder, *first), bytes)?;
+        let sealed = HistorySegmentIndexFile::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
             Some(sealed) => HistorySegmentExtent {
                 previous: sealed.footer.previous,

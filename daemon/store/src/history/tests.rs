@@ -15,8 +15,11 @@ use tiebeam_proto::record::Archived;
 use tiebeam_testkit::eventually;
 
 /// Returns options with small segments, so that a few hundred records fill several.
-fn test_options(folder: &ScratchFolder, expected: Option<Head>) -> HistoryOptions {
-    HistoryOptions { segment_bytes: 9_000, ..HistoryOptions::in_data_dir(folder.path(), expected) }
+fn test_options(folder: &ScratchFolder, expected: Option<Head>) -> HistoryStoreOpenOptions {
+    HistoryStoreOpenOptions {
+        segment_bytes: 9_000,
+        ..HistoryStoreOpenOptions::in_data_dir(folder.path(), expected)
+    }
 }
 
 fn spawn(folder: &ScratchFolder) -> RunningHistoryStore {
@@ -51,7 +54,7 @@ fn unsealed_history(count: usize) -> (ScratchFolder, Vec<Archived>) {
 fn write_history(count: usize, segment_bytes: u64) -> (ScratchFolder, Vec<Archived>) {
     let folder = ScratchFolder::new();
     let records = RecordGenerator::new().next_jobs(count);
-    let thread = HistoryOptions { segment_bytes, ..test_options(&folder, None) };
+    let thread = HistoryStoreOpenOptions { segment_bytes, ..test_options(&folder, None) };
     let thread = RunningHistoryStore::spawn(&thread).unwrap();
     archive(&thread, &records);
     wait_until_sealed(&thread);
@@ -106,7 +109,8 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
     let index_path = folder.path().join("index");
     std::fs::write(&index_path, "in the way").unwrap();
     let thread =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     records[..20].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.wait_until_durable(20).unwrap();
     let out_of_use = || thread.handle.metrics().index_out_of_use.load(Relaxed);
@@ -162,7 +166,7 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
     std::fs::remove_dir_all(&index_path).unwrap();
     std::fs::write(&index_path, "in the way").unwrap();
     // The newest segment is not full, so it has no index file.
-    let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
+    let start = HistoryStoreOpenOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
     let thread = RunningHistoryStore::spawn(&start).unwrap();
     let hash = tiebeam_proto::chain::from_text(&records[399].link.this).unwrap();
     archive(&thread, &RecordGenerator(Head { index: 400, hash }).next_jobs(5));
@@ -410,7 +414,7 @@ fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
     let mut maker = RecordGenerator::new();
     // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
     // hit the failing index first.
-    let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
+    let start = HistoryStoreOpenOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
     let thread = RunningHistoryStore::spawn(&start).unwrap();
     let mut records = maker.next_jobs(60);
     archive(&thread, &records);

@@ -5,7 +5,7 @@
 //! with the next segment. Unreadable records do not count as verified.
 
 use super::block_format::{HistoryBlockRecord, HistoryRecordBlock};
-use super::segment_index::SegmentIndex;
+use super::segment_index::HistorySegmentIndexFile;
 use super::segment_reader::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
@@ -238,7 +238,7 @@ fn verify_index_file(
     report: &mut HistoryVerifyReport,
 ) {
     let path = index_path(folder, first);
-    let sealed = match SegmentIndex::open(&path, scan.bytes) {
+    let sealed = match HistorySegmentIndexFile::open(&path, scan.bytes) {
         Ok(Some(sealed)) => sealed,
         Ok(None) if path.exists() => {
             return report.add_problem(&path, "the index file does not fit its segment");

@@ -20,7 +20,7 @@ use super::segment_writer::{HistoryOpenReport, HistorySegmentWriter, RecordToApp
 use super::write_queue::{
     HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork,
 };
-use super::{HistoryError, HistoryOptions};
+use super::{HistoryError, HistoryStoreOpenOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -112,7 +112,7 @@ impl RunningHistoryStore {
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
     /// the stored record at the replicated state's hash chain head has a different hash, or an I/O
     /// error.
-    pub fn spawn(options: &HistoryOptions) -> Result<RunningHistoryStore, HistoryError> {
+    pub fn spawn(options: &HistoryStoreOpenOptions) -> Result<RunningHistoryStore, HistoryError> {
         let (segments, mut opened) = HistorySegmentWriter::open(
             &options.folder,
             (options.expected, options.keep_beyond),
@@ -215,7 +215,7 @@ impl HistoryWriterHandle {
     /// durable.
     ///
     /// Call this from the thread that archives, after the snapshot is durable. After a restart,
-    /// only the snapshot reveals the gap. See `HistoryOptions::for_recovery`.
+    /// only the snapshot reveals the gap. See `HistoryStoreOpenOptions::for_recovery`.
     ///
     /// # Errors
     /// [`HistoryError::Forked`] if the record at the head is here with another hash, or

@@ -14,7 +14,7 @@ use tiebeam_proto::chain::LINES_NAME;
 
 /// Retention limits for job files. The first limit that is reached applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JobFileLimits {
+pub struct JobYamlRetentionLimits {
     /// Maximum number of files. The default covers about 20 seconds at peak rate, or a year of a
     /// typical cluster.
     pub files: usize,
@@ -24,9 +24,9 @@ pub struct JobFileLimits {
     pub days: usize,
 }
 
-impl Default for JobFileLimits {
-    fn default() -> JobFileLimits {
-        JobFileLimits { files: 100_000, bytes: 1 << 30, days: 30 }
+impl Default for JobYamlRetentionLimits {
+    fn default() -> JobYamlRetentionLimits {
+        JobYamlRetentionLimits { files: 100_000, bytes: 1 << 30, days: 30 }
     }
 }
 
@@ -89,14 +89,14 @@ struct JobFileDiskUsage {
 /// The directory of job files, with the number and size of the files per day.
 pub(super) struct JobFileDir {
     path: PathBuf,
-    limits: JobFileLimits,
+    limits: JobYamlRetentionLimits,
     days: BTreeMap<PathBuf, JobFileDiskUsage>,
     total: JobFileDiskUsage,
 }
 
 impl JobFileDir {
     /// Counts the existing job files, and removes temporary files left by a crash.
-    pub(super) fn open(path: &Path, limits: JobFileLimits) -> io::Result<JobFileDir> {
+    pub(super) fn open(path: &Path, limits: JobYamlRetentionLimits) -> io::Result<JobFileDir> {
         create_private_dir(path)?;
         let mut folder = JobFileDir {
             path: path.to_owned(),

@@ -13,6 +13,6 @@ mod range_manifest;
 mod render;
 mod writer_thread;
 
-pub use day_directories::JobFileLimits;
+pub use day_directories::JobYamlRetentionLimits;
 pub use render::{render_job_yaml, render_record_yaml, render_unarchived_job};
 pub use writer_thread::{JobFileWriterOptions, JobFileWriterThread, JobYamlWriterMetrics};

@@ -9,7 +9,7 @@ use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 
 /// The `bounds.json` of one job file directory, which records the range of job files that must
 /// exist.
-pub(super) struct JobFileRangeManifest {
+pub(super) struct RetainedJobFileBoundsManifest {
     path: PathBuf,
     /// The current bounds, which may not be written yet.
     pub(super) current: Bounds,
@@ -17,11 +17,11 @@ pub(super) struct JobFileRangeManifest {
     written: Option<Bounds>,
 }
 
-impl JobFileRangeManifest {
+impl RetainedJobFileBoundsManifest {
     /// Loads `bounds.json`, the range of records whose job files must exist. The range is set to
     /// end at record `known`, because later files will be rewritten. Without `bounds.json` the
     /// range starts empty, because older job files may have been deleted legitimately.
-    pub(super) fn open(folder: &Path, known: u64) -> JobFileRangeManifest {
+    pub(super) fn open(folder: &Path, known: u64) -> RetainedJobFileBoundsManifest {
         let path = folder.join(NAME);
         let written: Option<Bounds> =
             std::fs::read(&path).ok().map(|text| serde_json::from_slice(&text).unwrap_or_default());
@@ -30,7 +30,7 @@ impl JobFileRangeManifest {
             files_to: known,
             ..written.filter(|old| old.files_from > 0).unwrap_or(initial)
         };
-        JobFileRangeManifest { path, current: now, written }
+        RetainedJobFileBoundsManifest { path, current: now, written }
     }
 
     /// Raises the lower bound, so that verification accepts missing job files up to record `index`.

@@ -21,10 +21,10 @@
 //! id for the line comes from the record.
 
 use super::day_directories::{
-    JobFileDir, JobFileLimits, list_day_directories, list_job_files, remove_day_directory,
+    JobFileDir, JobYamlRetentionLimits, list_day_directories, list_job_files, remove_day_directory,
 };
 use super::hash_chain_file::{HashChainFileWriter, expired_day_directories};
-use super::range_manifest::JobFileRangeManifest;
+use super::range_manifest::RetainedJobFileBoundsManifest;
 use super::render;
 use crate::history::{
     History, HistoryError, HistoryRecordIndexFields, HistoryRecordKindAndJob, HistoryWriterHandle,
@@ -80,7 +80,7 @@ pub struct JobFileWriterOptions {
     pub handle: HistoryWriterHandle,
     /// The number of jobs that wait on this node. The caller updates it.
     pub jobs_waiting: Arc<AtomicU64>,
-    pub limits: JobFileLimits,
+    pub limits: JobYamlRetentionLimits,
 }
 
 #[derive(Debug, Default)]
@@ -153,11 +153,11 @@ impl JobFileWriterThread {
 /// The index ranges of records that have no job files yet, oldest first. Files are written starting
 /// with the newest record.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct JobFileBacklog {
+struct UnwrittenJobYamlRanges {
     ranges: VecDeque<(u64, u64)>,
 }
 
-impl JobFileBacklog {
+impl UnwrittenJobYamlRanges {
     /// Adds the records from `from` to `to`, which must be newer than all records in the backlog.
     /// Drops the oldest records beyond `limit` and returns their number.
     fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
@@ -206,13 +206,13 @@ impl JobFileBacklog {
     }
 }
 
-struct JobFileWorker<'a> {
+struct JobYamlWriterWorker<'a> {
     options: JobFileWriterOptions,
     metrics: &'a JobYamlWriterMetrics,
     folder: JobFileDir,
-    bounds: JobFileRangeManifest,
+    bounds: RetainedJobFileBoundsManifest,
     lines: HashChainFileWriter,
-    backlog: JobFileBacklog,
+    backlog: UnwrittenJobYamlRanges,
     /// The newest record that has been added to the backlog.
     known: u64,
     /// The job files of pruned read jobs have been removed up to this record.
@@ -245,7 +245,7 @@ fn run_writer_loop(
             let Some(taken) = options.take() else {
                 return;
             };
-            match JobFileWorker::open(taken, metrics) {
+            match JobYamlWriterWorker::open(taken, metrics) {
                 Ok(opened) => worker = Some(opened),
                 Err((back, error)) => {
                     tracing::warn!(%error, "the directory of job files cannot be used");
@@ -254,18 +254,18 @@ fn run_writer_loop(
                 }
             }
         }
-        let delay = worker.as_mut().map_or(ERROR_RETRY_DELAY, JobFileWorker::run_round);
+        let delay = worker.as_mut().map_or(ERROR_RETRY_DELAY, JobYamlWriterWorker::run_round);
         if stop_signal.wait(delay) {
             return;
         }
     }
 }
 
-impl<'a> JobFileWorker<'a> {
+impl<'a> JobYamlWriterWorker<'a> {
     fn open(
         options: JobFileWriterOptions,
         metrics: &'a JobYamlWriterMetrics,
-    ) -> Result<JobFileWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
+    ) -> Result<JobYamlWriterWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
         let read = |name| options.history.read_named_watermark(name).unwrap_or_default();
         let files_mark = read(FILES_MARK);
         let lines_mark = read(LINES_MARK);
@@ -305,13 +305,13 @@ impl<'a> JobFileWorker<'a> {
         if lines_mark.is_some() {
             options.handle.allow_read_job_pruning_up_to(lines.upto.min(reads_removed_to));
         }
-        Ok(JobFileWorker {
-            bounds: JobFileRangeManifest::open(&options.folder, known),
+        Ok(JobYamlWriterWorker {
+            bounds: RetainedJobFileBoundsManifest::open(&options.folder, known),
             options,
             metrics,
             folder,
             lines,
-            backlog: JobFileBacklog::default(),
+            backlog: UnwrittenJobYamlRanges::default(),
             known,
             reads_removed_to,
             dropped_to: 0,
@@ -399,7 +399,7 @@ impl<'a> JobFileWorker<'a> {
         let upto = self.lines.upto;
         let gone = if cut > upto && upto > 0 {
             tracing::info!(upto, cut, "days before the floor are removed: records in between went");
-            self.backlog = JobFileBacklog::default();
+            self.backlog = UnwrittenJobYamlRanges::default();
             list_day_directories(&self.options.folder)?
         } else {
             expired_day_directories(&self.options.folder, cut)?
@@ -639,14 +639,14 @@ mod tests {
     use tiebeam_proto::{canonical, chain, jobfile};
     use tiebeam_testkit::{eventually, eventually_within};
 
-    fn limits(files: usize) -> JobFileLimits {
-        JobFileLimits { files, ..JobFileLimits::default() }
+    fn limits(files: usize) -> JobYamlRetentionLimits {
+        JobYamlRetentionLimits { files, ..JobYamlRetentionLimits::default() }
     }
 
     fn spawn(
         scratch: &Scratch,
         thread: &RunningHistoryStore,
-        limits: JobFileLimits,
+        limits: JobYamlRetentionLimits,
     ) -> JobFileWriterThread {
         let start = JobFileWriterOptions {
             folder: scratch.path().join("jobs"),
@@ -673,8 +673,11 @@ mod tests {
     }
 
     fn open(scratch: &Scratch) -> RunningHistoryStore {
-        RunningHistoryStore::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None))
-            .unwrap()
+        RunningHistoryStore::spawn(&history::HistoryStoreOpenOptions::in_data_dir(
+            scratch.path(),
+            None,
+        ))
+        .unwrap()
     }
 
     #[test]
@@ -856,9 +859,9 @@ mod tests {
         };
         assert!(line(&day).contains("\"kind\":\"read\",\"job\":\"11.100\""), "{}", line(&day));
         std::fs::remove_dir_all(&folder).unwrap();
-        let start = history::HistoryOptions {
+        let start = history::HistoryStoreOpenOptions {
             segment_bytes: 1,
-            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
+            ..history::HistoryStoreOpenOptions::in_data_dir(scratch.path(), None)
         };
         let thread = RunningHistoryStore::spawn(&start).unwrap();
         maker.next_jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
@@ -878,9 +881,9 @@ mod tests {
     #[test]
     fn corrupt_record_does_not_block_other_records() {
         let scratch = Scratch::new();
-        let start = history::HistoryOptions {
+        let start = history::HistoryStoreOpenOptions {
             segment_bytes: 1,
-            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
+            ..history::HistoryStoreOpenOptions::in_data_dir(scratch.path(), None)
         };
         let thread = RunningHistoryStore::spawn(&start).unwrap();
         for group in RecordGenerator::new().next_jobs(300).chunks(50) {
@@ -1027,7 +1030,7 @@ mod tests {
             assert_eq!(report.problem_count, 0, "{report:?}");
             (report.from, report.to, report.files)
         };
-        let start = history::HistoryOptions::for_recovery(
+        let start = history::HistoryStoreOpenOptions::for_recovery(
             scratches[1].path(),
             tiebeam_proto::chain::Head::EMPTY,
         );
@@ -1048,7 +1051,7 @@ mod tests {
         thread.stop().unwrap();
         assert_eq!(verified(), (1, 50, 50));
 
-        let start = history::HistoryOptions::for_recovery(scratches[1].path(), head(250));
+        let start = history::HistoryStoreOpenOptions::for_recovery(scratches[1].path(), head(250));
         let thread = RunningHistoryStore::spawn(&start).unwrap();
         let projection = spawn(&scratches[1], &thread, limits(120));
         archive(&thread, 250..300);
@@ -1130,7 +1133,7 @@ mod tests {
 
     #[test]
     fn backlog_is_bounded_and_yields_newest_first() {
-        let mut due = JobFileBacklog::default();
+        let mut due = UnwrittenJobYamlRanges::default();
         assert_eq!(due.add(1, 10, 100), 0);
         assert_eq!((due.pop_newest(), due.pop_newest()), (Some(10), Some(9)));
         assert_eq!(due.add(11, 12, 100), 0);
@@ -1159,7 +1162,7 @@ mod tests {
         let thread = open(&scratch);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.wait_until_durable(20_000).unwrap();
-        let projection = spawn(&scratch, &thread, JobFileLimits::default());
+        let projection = spawn(&scratch, &thread, JobYamlRetentionLimits::default());
         let begun = Instant::now();
         eventually_within(Duration::from_secs(600), "all files are written", || {
             projection.metrics.written.load(Relaxed) >= 20_000

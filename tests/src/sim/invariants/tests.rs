@@ -21,7 +21,7 @@ use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason;
-use tiebeam_replica::{EntryKind, RaftLogEntry};
+use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 
 fn submission(state: &State, name: &str) -> JobSubmission {
     let request =
@@ -56,7 +56,7 @@ fn step(before: &State, body: Body) -> Step {
     let entry = RaftLogEntry {
         index: after.applied,
         term: 1,
-        kind: EntryKind::Normal,
+        kind: RaftLogEntryKind::Normal,
         payload: proposal.encode().into(),
     };
     Step { entry, proposal, before: before.clone(), after, answer, effects }

@@ -1,7 +1,7 @@
 //! The profile for AMI's MegaRAC, as found in Gigabyte's servers. It is based on HPE's Firmware
 //! Action Service.
 
-use super::{VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
@@ -10,12 +10,12 @@ struct AmiVendorProfile;
 
 pub fn detect_ami_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     let is_ami = resources.is_made_by("Ami") || resources.has_oem_extension("AMIUpdateService");
     is_ami.then_some(&AmiVendorProfile)
 }
 
-impl VendorProfile for AmiVendorProfile {
+impl BmcVendorProfile for AmiVendorProfile {
     fn name(&self) -> &'static str {
         "AMI"
     }

@@ -1,7 +1,7 @@
 //! The profile for HPE Cray EX controllers. They use plain Redfish. Their image metadata is written
 //! for HPE's Firmware Action Service, which has its own names for maker and model.
 
-use super::{VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::device_config::HardwareIdentity;
 use crate::probe_protocol::BmcSystem;
@@ -10,12 +10,12 @@ struct CrayVendorProfile;
 
 pub fn detect_cray_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     let maker = resources.enclosure["Manufacturer"].as_str()?;
     (maker.starts_with("HPE") || maker.starts_with("Cray")).then_some(&CrayVendorProfile)
 }
 
-impl VendorProfile for CrayVendorProfile {
+impl BmcVendorProfile for CrayVendorProfile {
     fn name(&self) -> &'static str {
         "HPE Cray EX"
     }

@@ -1,7 +1,7 @@
 //! The profile for Dell's iDRAC 8, 9 and 10, based on Dell's iDRAC-Redfish-Scripting and Ansible
 //! modules.
 
-use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
@@ -18,11 +18,11 @@ enum IdracVendorProfile {
     V10,
 }
 
-pub const IDRAC_9: &dyn VendorProfile = &IdracVendorProfile::V9;
+pub const IDRAC_9: &dyn BmcVendorProfile = &IdracVendorProfile::V9;
 
 pub fn detect_idrac_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     if !resources.is_made_by("Dell") && !resources.has_manufacturer_prefix("Dell") {
         return None;
     }
@@ -40,7 +40,7 @@ fn split_inventory_id(id: &str) -> (&str, &str) {
     id.split_once('-').unwrap_or(("", id))
 }
 
-impl VendorProfile for IdracVendorProfile {
+impl BmcVendorProfile for IdracVendorProfile {
     fn name(&self) -> &'static str {
         match self {
             IdracVendorProfile::V8 => "Dell iDRAC 8",

@@ -1,6 +1,6 @@
 //! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
-use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
 use crate::firmware::bmc_inventory::FirmwareInventoryItem;
@@ -13,11 +13,11 @@ struct IloVendorProfile;
 /// the extension.
 pub fn detect_ilo_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     resources.has_oem_extension("Hpe").then_some(&IloVendorProfile)
 }
 
-impl VendorProfile for IloVendorProfile {
+impl BmcVendorProfile for IloVendorProfile {
     fn name(&self) -> &'static str {
         "HPE iLO"
     }

@@ -1,18 +1,18 @@
 //! The profile for Lenovo's XClarity Controller, based on its REST API guide and
 //! python-redfish-lenovo.
 
-use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use serde_json::{Value, json};
 
 struct XccVendorProfile;
 
 pub fn detect_xcc_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     resources.is_made_by("Lenovo").then_some(&XccVendorProfile)
 }
 
-impl VendorProfile for XccVendorProfile {
+impl BmcVendorProfile for XccVendorProfile {
     fn name(&self) -> &'static str {
         "Lenovo XCC"
     }

@@ -1,8 +1,8 @@
 //! Vendor profiles, which describe where a vendor's BMC deviates from standard Redfish.
 //!
-//! The probe and the jobs contain no vendor-specific code, and call a [`VendorProfile`] instead. A
-//! profile only reads resources that the probe has fetched. Each file lists the sources that it is
-//! based on.
+//! The probe and the jobs contain no vendor-specific code, and call a [`BmcVendorProfile`] instead.
+//! A profile only reads resources that the probe has fetched. Each file lists the sources that it
+//! is based on.
 
 mod ami;
 mod cray;
@@ -81,7 +81,7 @@ impl FirmwareTransferInputs<'_> {
 }
 
 /// The vendor-specific behavior of a BMC. The default methods implement standard Redfish.
-pub trait VendorProfile: Sync {
+pub trait BmcVendorProfile: Sync {
     /// The vendor profile's name, as used in the documentation.
     fn name(&self) -> &'static str;
 
@@ -171,7 +171,7 @@ pub trait VendorProfile: Sync {
 /// of these kinds are not recognised.
 struct GenericRedfishProfile;
 
-impl VendorProfile for GenericRedfishProfile {
+impl BmcVendorProfile for GenericRedfishProfile {
     fn name(&self) -> &'static str {
         "Redfish"
     }
@@ -190,7 +190,7 @@ impl VendorProfile for GenericRedfishProfile {
 }
 
 /// Detects a BMC's vendor and returns its profile.
-pub fn detect_profile(resources: VendorDetectionResources<'_>) -> &'static dyn VendorProfile {
+pub fn detect_profile(resources: VendorDetectionResources<'_>) -> &'static dyn BmcVendorProfile {
     // Other vendors also ship AMI's firmware, so AMI is detected before those vendors.
     let tests = [
         dell::detect_idrac_profile,

@@ -1,17 +1,17 @@
 //! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
 
-use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use crate::firmware::bmc_inventory::resource_id;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
 struct OpenBmcVendorProfile;
 
-pub const PROFILE: &dyn VendorProfile = &OpenBmcVendorProfile;
+pub const PROFILE: &dyn BmcVendorProfile = &OpenBmcVendorProfile;
 
 pub fn detect_openbmc_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     let is_bmcweb = resources.manager["Model"] == "OpenBmc"
         || resources.manager_path().is_some_and(|path| resource_id(&path) == "bmc");
     is_bmcweb.then_some(&OpenBmcVendorProfile)
@@ -21,7 +21,7 @@ fn is_bmc_image(item: &Value) -> bool {
     item["Description"] == "BMC image"
 }
 
-impl VendorProfile for OpenBmcVendorProfile {
+impl BmcVendorProfile for OpenBmcVendorProfile {
     fn name(&self) -> &'static str {
         "OpenBMC"
     }

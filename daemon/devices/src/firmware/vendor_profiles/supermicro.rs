@@ -1,7 +1,7 @@
 //! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
 //! libredfish.
 
-use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
+use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareInventoryItem, resource_id};
 use serde_json::{Value, json};
@@ -13,13 +13,13 @@ struct SupermicroVendorProfile;
 
 pub fn detect_supermicro_profile(
     resources: VendorDetectionResources<'_>,
-) -> Option<&'static dyn VendorProfile> {
+) -> Option<&'static dyn BmcVendorProfile> {
     let is_own =
         resources.is_made_by("Supermicro") || resources.has_manufacturer_prefix("Supermicro");
     is_own.then_some(&SupermicroVendorProfile)
 }
 
-impl VendorProfile for SupermicroVendorProfile {
+impl BmcVendorProfile for SupermicroVendorProfile {
     fn name(&self) -> &'static str {
         "Supermicro"
     }

@@ -5,7 +5,7 @@ const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 
 fn with_profile<T>(
     all: &Value,
-    ask: impl FnOnce(&'static dyn VendorProfile, VendorDetectionResources<'_>) -> T,
+    ask: impl FnOnce(&'static dyn BmcVendorProfile, VendorDetectionResources<'_>) -> T,
 ) -> T {
     let resources = VendorDetectionResources {
         root: &all["root"],

@@ -11,10 +11,10 @@ use tiebeam_core::Job;
 use tiebeam_core::device_action::{DeviceCommandStopAndPermitFlags, EXPIRED};
 use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceCheckFailure};
+use tiebeam_devices::check_result::{self, DeviceHealthCheckReadFailure};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
-use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
@@ -91,7 +91,7 @@ impl DeviceRequestResult {
 }
 
 /// Converts a failed device health check into a job error whose output is the failure's kind.
-pub(crate) fn failed_check_to_job_error(failure: &DeviceCheckFailure) -> JobError {
+pub(crate) fn failed_check_to_job_error(failure: &DeviceHealthCheckReadFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
@@ -182,7 +182,7 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the device once. Fails if the probe was cut short because the job must stop.
     pub async fn probe_once(
         &self,
-        question: DeviceProbeKind,
+        question: DeviceProbeOperation,
         checks: &[DeviceCheckKind],
     ) -> Result<DeviceCheckReport, JobError> {
         let base = DevicePollRequest {
@@ -214,7 +214,7 @@ impl<'a> DeviceActionContext<'a> {
     ) -> Result<DeviceCheckReport, JobError> {
         let began_s = self.now_s();
         loop {
-            let report = self.probe_once(DeviceProbeKind::Checks, checks).await?;
+            let report = self.probe_once(DeviceProbeOperation::Checks, checks).await?;
             let Some(Err(failure)) = report.cells.get(&DeviceCheckKind::State) else {
                 return Ok(report);
             };
@@ -234,7 +234,7 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the machine's current status.
     pub async fn probe_status(&self) -> Result<MachinePowerAndBootStatus, JobError> {
         Ok(MachinePowerAndBootStatus::from_report(
-            &self.probe_once(DeviceProbeKind::Checks, &machine_status::CHECKS).await?,
+            &self.probe_once(DeviceProbeOperation::Checks, &machine_status::CHECKS).await?,
         ))
     }
 

@@ -14,7 +14,7 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceProbeKind};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state;
 
@@ -183,7 +183,8 @@ pub(crate) async fn in_use_reason(
 /// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
 /// undeclared cluster node.
 async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
-    let mut report = machine.probe_once(DeviceProbeKind::Machine, &[DeviceCheckKind::Bmc]).await?;
+    let mut report =
+        machine.probe_once(DeviceProbeOperation::Machine, &[DeviceCheckKind::Bmc]).await?;
     quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
     let needs_bmc = machine.call.job == "device_power";
     if let Some(failure) = report

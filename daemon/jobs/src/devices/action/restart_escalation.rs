@@ -14,7 +14,7 @@ use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
 
 /// An escalation step whose request may have reached the machine.
-struct DeviceRestartAttempt {
+struct AttemptedRebootEscalationStep {
     rung: RebootEscalationStep,
     /// The key prefix of this attempt's memoized values and commands.
     key: String,
@@ -36,7 +36,7 @@ struct DeviceRestartEscalation<'a> {
     failures: Vec<String>,
     /// The most recently polled status.
     status: MachinePowerAndBootStatus,
-    last: Option<DeviceRestartAttempt>,
+    last: Option<AttemptedRebootEscalationStep>,
     /// Whether the job has cut the power and no later poll has shown that the power is on.
     is_left_off: bool,
 }
@@ -159,7 +159,8 @@ impl DeviceRestartEscalation<'_> {
         let began_s = (expires_us / 1_000_000).saturating_sub(step.time_limit_s());
         let rung = rung.clone();
         let before = self.status.clone();
-        let attempt = DeviceRestartAttempt { rung, key, before, step, sent: answer.sent, began_s };
+        let attempt =
+            AttemptedRebootEscalationStep { rung, key, before, step, sent: answer.sent, began_s };
         let (verdict, status, at_s) = self.watch_and_restore_power(&attempt).await?;
         let entry = &machine.device.entry;
         let why = match (verdict, &status.login) {
@@ -195,7 +196,7 @@ impl DeviceRestartEscalation<'_> {
     /// Watches the machine, and restores its power if a power cycle left it off.
     async fn watch_and_restore_power(
         &mut self,
-        attempt: &DeviceRestartAttempt,
+        attempt: &AttemptedRebootEscalationStep,
     ) -> Result<RestartOutcomeAndStatus, JobError> {
         let machine = self.machine;
         let key = &attempt.key;
@@ -270,7 +271,7 @@ impl DeviceRestartEscalation<'_> {
     }
 }
 
-impl DeviceRestartAttempt {
+impl AttemptedRebootEscalationStep {
     fn first_seen_down_key(&self) -> String {
         format!("{}-down", self.key)
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
 use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
 use tiebeam_devices::action_request::DeviceActionRequest;
-use tiebeam_devices::probe_protocol::DeviceProbeKind;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// Number of trailing bytes of the program's output that the job's result includes. The command's
 /// record in the job history holds more.
@@ -84,7 +84,7 @@ async fn wait_for_new_host_key(
     let unpinned =
         DeviceActionContext::new(machine.run, machine.registry, machine.call, &unpinned_device);
     loop {
-        let key = unpinned.probe_once(DeviceProbeKind::Trust, &[]).await?.pins.ssh;
+        let key = unpinned.probe_once(DeviceProbeOperation::Trust, &[]).await?.pins.ssh;
         if key.is_some() && key != old {
             return Ok(key);
         }

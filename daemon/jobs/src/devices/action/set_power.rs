@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckResult;
-use tiebeam_devices::probe_protocol::DeviceProbeKind;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// Maximum number of requests for one power change, because busy BMCs drop some.
 const REQUESTS_MAX: u32 = 5;
@@ -111,7 +111,7 @@ async fn wait_for_power_state(
     let began_s = machine.now_s();
     loop {
         let mut report =
-            machine.probe_once(DeviceProbeKind::Checks, &[DeviceCheckKind::Power]).await?;
+            machine.probe_once(DeviceProbeOperation::Checks, &[DeviceCheckKind::Power]).await?;
         if *report.value_of_check(&DeviceCheckKind::Power) == to.resulting_power_state()
             || machine.now_s() >= began_s + wait_s
         {

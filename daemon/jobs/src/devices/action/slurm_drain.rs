@@ -14,8 +14,8 @@ use tiebeam_devices::action_request::{
     DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::slurm_node_state;
 use tiebeam_proto::Outcome;
 
@@ -65,14 +65,14 @@ impl DeviceSlurmStatus {
 pub(crate) async fn query_slurm_status(
     machine: &DeviceActionContext<'_>,
     max_age_s: u64,
-) -> Result<DeviceSlurmStatus, DeviceCheckFailure> {
+) -> Result<DeviceSlurmStatus, DeviceHealthCheckReadFailure> {
     let entry = &machine.device.entry;
     let target = &machine.device.target;
     entry.scheduler.ok_or_else(|| {
         DeviceCheckFailureKind::Skipped.into_failure("the device has no scheduler")
     })?;
     let survey = DevicePollRequest {
-        question: DeviceProbeKind::Slurm,
+        question: DeviceProbeOperation::Slurm,
         timeout_s: POLL_TIMEOUT_S,
         max_age_s,
         counts_jobs: true,

@@ -11,14 +11,14 @@ use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use tiebeam_devices::action_request::BmcFirmwareUpdateResponse;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{
     ObservedFirmwareVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
 };
 use tiebeam_devices::firmware::image::{FirmwareComponentKind, FirmwareImageMetadata};
-use tiebeam_devices::probe_protocol::DeviceProbeKind;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// The key under which the job memoizes the hash (pin) of the BMC's new TLS public key.
 const REPIN_KEY: &str = "repin";
@@ -219,12 +219,12 @@ impl<'a> FirmwareFlashState<'a> {
 
     /// Accepts the BMC's new TLS key if the BMC still reports the same UUID and serial number.
     /// Otherwise returns the failure.
-    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceCheckFailure>, JobError> {
+    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceHealthCheckReadFailure>, JobError> {
         let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_bmc_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceActionContext::new(run, registry, call, &unpinned)
-            .probe_once(DeviceProbeKind::Trust, &[DeviceCheckKind::Bmc])
+            .probe_once(DeviceProbeOperation::Trust, &[DeviceCheckKind::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found

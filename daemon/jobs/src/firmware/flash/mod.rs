@@ -22,7 +22,7 @@ use crate::{JobError, Run};
 use flash_state::FirmwareFlashState;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -37,11 +37,11 @@ struct FirmwareFlashOutput {
     /// The BMC task and the errors of the write attempts. `None` if the job ended before its first
     /// attempt.
     #[serde(flatten)]
-    write: Option<FirmwareWriteAttempts>,
+    write: Option<FirmwareWriteAttemptsOutput>,
 }
 
 #[derive(Serialize)]
-struct FirmwareWriteAttempts {
+struct FirmwareWriteAttemptsOutput {
     task: Option<String>,
     attempts: Vec<String>,
 }
@@ -71,8 +71,10 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
             Ok(version) => Ok(version),
             Err(error) => Err(abort_flash(&operation, error).await?),
         };
-        output.write =
-            Some(FirmwareWriteAttempts { task: operation.task, attempts: operation.attempts });
+        output.write = Some(FirmwareWriteAttemptsOutput {
+            task: operation.task,
+            attempts: operation.attempts,
+        });
         output.to = ended?;
         Ok(FirmwareTargetOutcome::Updated)
     };
@@ -135,7 +137,7 @@ async fn abort_flash(
     if let Some(task) =
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {
-        let step = DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Withdraw { task });
+        let step = DeviceActionRequest::Update(BmcFirmwareUpdateOperation::Withdraw { task });
         let answer = machine
             .send_at_most_once("withdraw", (step, RESTORE_POLICY), machine.choose_sender_node())
             .await?;

@@ -16,7 +16,7 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
 use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
-use tiebeam_devices::probe_protocol::DeviceProbeKind;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
@@ -132,7 +132,7 @@ async fn check_restart_allowed(
     }
     quorum_guard::refuse_undeclared_cluster_node(
         machine,
-        &machine.probe_once(DeviceProbeKind::Machine, &[]).await?,
+        &machine.probe_once(DeviceProbeOperation::Machine, &[]).await?,
     )?;
     machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
     quorum_guard::check_quorum_survives(machine, &[])?;

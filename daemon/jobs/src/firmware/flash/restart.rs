@@ -11,7 +11,7 @@ use crate::devices::action::action_context::{
 };
 use crate::devices::action::{preconditions as acts, quorum_guard};
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, DeviceActionRequest, PowerRequest,
+    BmcFirmwareUpdateOperation, DeviceActionRequest, PowerRequest,
 };
 use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
@@ -71,7 +71,7 @@ async fn perform_restart(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         let answer = send_with_retry(
             operation,
             "restart",
-            DeviceActionRequest::Update(BmcFirmwareUpdateRequest::RestartBmc),
+            DeviceActionRequest::Update(BmcFirmwareUpdateOperation::RestartBmc),
         )
         .await?;
         if answer.sent == DeviceRequestDelivery::NotSent

@@ -11,7 +11,8 @@ use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, BmcImageUploadRequest, DeviceActionRequest,
+    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcImageUploadRequest,
+    DeviceActionRequest,
 };
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{
@@ -20,7 +21,8 @@ use tiebeam_devices::firmware::flash_outcome::{
 };
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareDownloadUrlParts, FirmwareImageStoreRequest, ImageDownloadCompleteness, ImageTransferId,
+    FirmwareDownloadUrlParts, FirmwareImageStoreRequest, FirmwareTransferAttemptId,
+    ImageDownloadCompleteness,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -38,7 +40,7 @@ struct WriteOutcomeAndBmcTasks(FirmwareWriteOutcome, Vec<BmcTask>);
 
 /// A write attempt whose request has been sent.
 struct InFlightFirmwareWrite {
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
     /// The node and address from which the BMC downloads the image. `None` if the image is
     /// uploaded.
     offer: Option<FirmwareDownloadUrlParts>,
@@ -58,7 +60,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         if nth > ATTEMPTS_MAX + unavailable.min(UNAVAILABLE_MAX) {
             break;
         }
-        let attempt = ImageTransferId { job: machine.current_job()?.sequence, nth };
+        let attempt = FirmwareTransferAttemptId { job: machine.current_job()?.sequence, nth };
         let at_once = operation.applies_immediately();
         let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
@@ -132,9 +134,9 @@ pub fn indeterminate_task_error(task: &BmcTask) -> JobError {
 /// download location.
 async fn build_update_request(
     operation: &FirmwareFlashState<'_>,
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
     retry_after_s: u64,
-) -> Result<(BmcFirmwareUpdateRequest, Option<FirmwareDownloadUrlParts>), JobError> {
+) -> Result<(BmcFirmwareUpdateOperation, Option<FirmwareDownloadUrlParts>), JobError> {
     let at_once = operation.applies_immediately();
     let ready = await_bmc_ready_and_replicas(operation, attempt, retry_after_s);
     let machine = operation.machine;
@@ -149,12 +151,12 @@ async fn build_update_request(
             .report_progress(5, &format!("{name} {target}: a node uploads the image"));
         let upload =
             BmcImageUploadRequest { file: operation.image.file.clone(), item, at_once, copy: None };
-        return Ok((BmcFirmwareUpdateRequest::Upload(upload), None));
+        return Ok((BmcFirmwareUpdateOperation::Upload(upload), None));
     }
     let offer = async { choose_download_source(operation, attempt, ready.await?).await };
     let offer = machine.memoize(&attempt.download_url_memo_key(), offer).await?;
     Ok((
-        BmcFirmwareUpdateRequest::Fetch { url: attempt.download_url(&offer), item, at_once },
+        BmcFirmwareUpdateOperation::Fetch { url: attempt.download_url(&offer), item, at_once },
         Some(offer),
     ))
 }
@@ -163,7 +165,7 @@ async fn build_update_request(
 /// that can serve the file to BMCs.
 async fn await_bmc_ready_and_replicas(
     operation: &FirmwareFlashState<'_>,
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
     retry_after_s: u64,
 ) -> Result<Vec<u32>, JobError> {
     let wait = operation.start_poll_timer();
@@ -183,7 +185,7 @@ async fn await_bmc_ready_and_replicas(
 /// the job and the attempt number, so that different nodes take turns.
 async fn choose_download_source(
     operation: &FirmwareFlashState<'_>,
-    attempt: ImageTransferId,
+    attempt: FirmwareTransferAttemptId,
     mut servers: Vec<u32>,
 ) -> Result<FirmwareDownloadUrlParts, JobError> {
     let run = operation.machine.run;

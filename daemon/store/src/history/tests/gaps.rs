@@ -15,9 +15,9 @@ fn head_at(records: &[Archived], index: usize) -> Head {
 
 /// Spawns the history thread of a node that recovers from a snapshot taken at `head`.
 fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> RunningHistoryStore {
-    let start = HistoryOptions {
+    let start = HistoryStoreOpenOptions {
         segment_bytes: 60_000,
-        ..HistoryOptions::for_recovery(folder.path(), head)
+        ..HistoryStoreOpenOptions::for_recovery(folder.path(), head)
     };
     RunningHistoryStore::spawn(&start).unwrap()
 }
@@ -31,7 +31,7 @@ fn fill_all(thread: &RunningHistoryStore, source: &History, step: u64) {
     while let Some((from, to)) = thread.handle.next_missing_range().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
         let filled = thread.handle.backfill(&read_batch(source, (from, to))).unwrap();
-        assert_eq!(filled, BackfillOutcome::Stored { records: to + 1 - from });
+        assert_eq!(filled, HistoryBackfillStoreOutcome::Stored { records: to + 1 - from });
     }
 }
 
@@ -174,7 +174,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     assert_complete(&thread, &records);
     assert_eq!(
         thread.handle.backfill(&read_batch(&source.history, (1, 9))).unwrap(),
-        BackfillOutcome::NotWanted
+        HistoryBackfillStoreOutcome::NotWanted
     );
     // Backfilled records are served like any others. Skipping to an existing head is a no-op.
     assert_eq!(read_batch(&thread.history, (380, 405)).first_index(), 380);
@@ -273,9 +273,9 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     let edited: &[u8] = b"{}";
     assert_eq!(
         refused(&build_batch(&|index| (index == 260).then_some(edited), 0)),
-        BackfillError::HashMismatch(260)
+        HistoryBackfillChainError::HashMismatch(260)
     );
-    assert_eq!(refused(&build_batch(&|_| None, 270)), BackfillError::Pruned(270));
+    assert_eq!(refused(&build_batch(&|_| None, 270)), HistoryBackfillChainError::Pruned(270));
     // Another chain that has the same length.
     let mut other = RecordGenerator::new();
     other.next_failed_login();
@@ -284,10 +284,13 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     forged.extend(other.next_jobs(299));
     let liar = spawn(&other_folder);
     archive(&liar, &forged);
-    assert_eq!(refused(&read_batch(&liar.history, (280, 300))), BackfillError::EndMismatch(300));
+    assert_eq!(
+        refused(&read_batch(&liar.history, (280, 300))),
+        HistoryBackfillChainError::EndMismatch(300)
+    );
     // A batch that was not requested is ignored, and a missing range yields an empty batch.
     let early = read_batch(&source.history, (200, 299));
-    assert_eq!(thread.handle.backfill(&early).unwrap(), BackfillOutcome::NotWanted);
+    assert_eq!(thread.handle.backfill(&early).unwrap(), HistoryBackfillStoreOutcome::NotWanted);
     assert!(thread.history.encode_backfill_batch(1, 300).unwrap().is_empty());
     assert!(source.history.encode_backfill_batch(1, 301).unwrap().is_empty());
     assert_eq!(thread.history.missing_record_count(), 300);

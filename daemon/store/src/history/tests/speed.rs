@@ -12,7 +12,8 @@ fn history_speed() {
     let folder = ScratchFolder::new();
     let mut maker = RecordGenerator::new();
     let thread =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     let memory = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default().to_owned()
@@ -58,7 +59,8 @@ fn history_speed() {
     thread.stop().unwrap();
     let begun = std::time::Instant::now();
     let thread =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(folder.path(), None))
+            .unwrap();
     println!("opened in {:?}, {}", begun.elapsed(), memory());
     thread.stop().unwrap();
     if std::env::var("KEEP").is_ok() {
@@ -75,9 +77,11 @@ fn history_opened() {
         return;
     };
     let begun = std::time::Instant::now();
-    let thread =
-        RunningHistoryStore::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None))
-            .unwrap();
+    let thread = RunningHistoryStore::spawn(&HistoryStoreOpenOptions::in_data_dir(
+        Path::new(&history_dir),
+        None,
+    ))
+    .unwrap();
     println!("opened in {:?} {:?}", begun.elapsed(), thread.opened);
     for _ in 0..3 {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

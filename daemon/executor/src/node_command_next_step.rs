@@ -16,7 +16,7 @@ use tiebeam_proto::record::CommandRecord;
 const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum NextCommandStep {
+pub enum NextJobNodeCommandStep {
     /// The command has ended with this record.
     Ended(Box<CommandRecord>),
     /// The log already has the entry that requests the command (its intent entry), so the caller
@@ -74,37 +74,42 @@ pub fn next_command_action(
     digest: &str,
     given_up: bool,
     node: CommandNodeLiveness,
-) -> NextCommandStep {
-    let indeterminate =
-        |text: &str| NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()));
+) -> NextJobNodeCommandStep {
+    let indeterminate = |text: &str| {
+        NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()))
+    };
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
     match live.command_by_key(key) {
-        None if live.recorded.contains_key(&offline_marker_key(key)) => NextCommandStep::Refused(
-            CommandGiveUpReason::NotRun("was offline, and nothing was begun there".to_owned()),
-        ),
+        None if live.recorded.contains_key(&offline_marker_key(key)) => {
+            NextJobNodeCommandStep::Refused(CommandGiveUpReason::NotRun(
+                "was offline, and nothing was begun there".to_owned(),
+            ))
+        }
         None if given_up => {
-            NextCommandStep::Refused(CommandGiveUpReason::Late("the job is over".to_owned()))
+            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Late("the job is over".to_owned()))
         }
         None => match node {
-            CommandNodeLiveness::Online => NextCommandStep::ProposeIntent,
-            CommandNodeLiveness::Offline => NextCommandStep::AwaitNode,
-            CommandNodeLiveness::TimedOut => NextCommandStep::GiveUpNode(offline_marker_key(key)),
+            CommandNodeLiveness::Online => NextJobNodeCommandStep::ProposeIntent,
+            CommandNodeLiveness::Offline => NextJobNodeCommandStep::AwaitNode,
+            CommandNodeLiveness::TimedOut => {
+                NextJobNodeCommandStep::GiveUpNode(offline_marker_key(key))
+            }
         },
         Some(known) if known.digest != digest => indeterminate(
             "the job's code changed: a command has other arguments than were recorded",
         ),
         Some(_) => match live.record.commands.iter().find(|record| record.name == key) {
             Some(record) if record.result != "open" => {
-                NextCommandStep::Ended(Box::new(CommandRecord::clone(record)))
+                NextJobNodeCommandStep::Ended(Box::new(CommandRecord::clone(record)))
             }
             _ if given_up => indeterminate("its node has not said how it ended"),
             _ if node == CommandNodeLiveness::TimedOut => {
                 let text = "went offline, and has not said how the command ended";
-                NextCommandStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
+                NextJobNodeCommandStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
             }
-            _ => NextCommandStep::Await,
+            _ => NextJobNodeCommandStep::Await,
         },
     }
 }
@@ -304,7 +309,10 @@ mod tests {
             false,
             CommandNodeLiveness::Online,
         );
-        assert!(matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))));
+        assert!(matches!(
+            asked,
+            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
+        ));
     }
 
     #[test]
@@ -314,9 +322,9 @@ mod tests {
             |state: &State, node| next_command_action(state, (1, "run-n11"), "d", false, node);
         assert_eq!(
             asks(&state, CommandNodeLiveness::from_offline_duration(false, 2, 3)),
-            NextCommandStep::AwaitNode
+            NextJobNodeCommandStep::AwaitNode
         );
-        let NextCommandStep::GiveUpNode(key) =
+        let NextJobNodeCommandStep::GiveUpNode(key) =
             asks(&state, CommandNodeLiveness::from_offline_duration(false, 3, 3))
         else {
             panic!("it was waited for long enough")
@@ -333,7 +341,7 @@ mod tests {
         ] {
             let asked = asks(&state, node);
             assert!(
-                matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::NotRun(_))),
+                matches!(asked, NextJobNodeCommandStep::Refused(CommandGiveUpReason::NotRun(_))),
                 "{node:?}: {asked:?}"
             );
         }
@@ -348,15 +356,15 @@ mod tests {
         apply_next_entry(&mut state, Body::Intent(begun));
         let asks =
             |state: &State, node| next_command_action(state, (1, &key), &digest, false, node);
-        assert_eq!(asks(&state, CommandNodeLiveness::Offline), NextCommandStep::Await);
+        assert_eq!(asks(&state, CommandNodeLiveness::Offline), NextJobNodeCommandStep::Await);
         let asked = asks(&state, CommandNodeLiveness::TimedOut);
         assert!(
-            matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::Silent(_))),
+            matches!(asked, NextJobNodeCommandStep::Refused(CommandGiveUpReason::Silent(_))),
             "{asked:?}"
         );
         apply_next_entry(&mut state, command_ended_entry("ok"));
         assert!(
-            matches!(asks(&state, CommandNodeLiveness::TimedOut), NextCommandStep::Ended(_)),
+            matches!(asks(&state, CommandNodeLiveness::TimedOut), NextJobNodeCommandStep::Ended(_)),
             "it had said so"
         );
     }
@@ -367,10 +375,10 @@ mod tests {
         let asks = |state: &State, key: &str, given_up| {
             next_command_action(state, (1, key), "d", given_up, CommandNodeLiveness::Online)
         };
-        assert_eq!(asks(&state, "run-n11", false), NextCommandStep::ProposeIntent);
+        assert_eq!(asks(&state, "run-n11", false), NextJobNodeCommandStep::ProposeIntent);
         assert!(matches!(
             asks(&state, "run-n11", true),
-            NextCommandStep::Refused(CommandGiveUpReason::Late(_))
+            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Late(_))
         ));
         let Body::Intent(first) = command_intent_entry(11) else { panic!("an intent") };
         let key = first.key.clone();
@@ -378,12 +386,12 @@ mod tests {
             &mut state,
             Body::Intent(CommandRunIntent { digest: "d".to_owned(), ..first }),
         );
-        assert_eq!(asks(&state, &key, false), NextCommandStep::Await);
+        assert_eq!(asks(&state, &key, false), NextJobNodeCommandStep::Await);
         assert!(matches!(
             asks(&state, &key, true),
-            NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
+            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
         ));
         apply_next_entry(&mut state, command_ended_entry("ok"));
-        assert!(matches!(asks(&state, &key, true), NextCommandStep::Ended(_)));
+        assert!(matches!(asks(&state, &key, true), NextJobNodeCommandStep::Ended(_)));
     }
 }

@@ -12,7 +12,8 @@ use crate::programs::{PostgresPrograms, installed_versions, run_checked_for_stdo
 use crate::psql_session::{local_psql_command, sql_literal};
 use crate::server_process::PostmasterProcess;
 use crate::{
-    PostgresHelperInput, create_instance, disk_monitor, format_path_error, restore, system_user,
+    PostgresHelperInput, create_instance, database_os_user, disk_monitor, format_path_error,
+    restore,
 };
 use nix::unistd::{AccessFlags, User, access};
 use std::fs;
@@ -20,10 +21,10 @@ use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::backup_requests::BackupStoreOperation;
+use tiebeam_databases::backup_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::database_config::OWNER_ROLE;
 use tiebeam_databases::volume_node_requests::{
-    DatabaseNodeResources, DatabaseOwnerPasswordChange, NOT_INSTALLED, VolumeNodeRequest,
+    DatabaseOwnerPasswordChange, DatabasePlacementNodeFacts, NOT_INSTALLED, VolumeNodeRequest,
     VolumeOperation,
 };
 use tiebeamd_store::durable_file;
@@ -38,13 +39,13 @@ pub(crate) fn run_request() -> Result<(), String> {
         serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
     let VolumeNodeRequest { disk, operation, .. } = &input.request;
     let settings = &input.settings;
-    let user = system_user::database_user(settings).map_err(|error| {
+    let user = database_os_user::database_user(settings).map_err(|error| {
         if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
     })?;
     // Switch to the database's system user, except to create or remove a volume. Those two
     // operations modify the disk's top directory, which may belong to root.
     if !matches!(operation, VolumeOperation::CreateVolume | VolumeOperation::RemoveVolume) {
-        system_user::become_user(&user)?;
+        database_os_user::become_user(&user)?;
     }
     let needs_disk = !matches!(operation, VolumeOperation::Store { .. });
     let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
@@ -122,7 +123,7 @@ fn perform_volume_operation(
 /// operations that involve a PostgreSQL instance.
 fn run_backup_store_request(
     input: &PostgresHelperInput,
-    operation: &BackupStoreOperation,
+    operation: &DatabaseBackupStoreOperation,
 ) -> Result<(), String> {
     let PostgresHelperInput { settings, request, .. } = input;
     let store = input.store.as_ref().ok_or("the remote volume was removed")?;
@@ -131,7 +132,7 @@ fn run_backup_store_request(
     let primary =
         |instance| LocalPostgresPrimary::find(settings, (&disk()?, &request.volume), instance);
     match operation {
-        BackupStoreOperation::List { with_wal_of } => {
+        DatabaseBackupStoreOperation::List { with_wal_of } => {
             print_json(&list_backups(pgbackrest).and_then(|mut listing| {
                 if let Some(database) = with_wal_of {
                     add_wal_coverage(pgbackrest, &mut listing, database)?;
@@ -139,16 +140,16 @@ fn run_backup_store_request(
                 Ok(listing)
             }))
         }
-        BackupStoreOperation::CreateArchive { instance, archive } => {
+        DatabaseBackupStoreOperation::CreateArchive { instance, archive } => {
             primary(instance)?.create_stanza(pgbackrest, archive)
         }
-        BackupStoreOperation::Backup(options) => {
+        DatabaseBackupStoreOperation::Backup(options) => {
             print_json(&primary(&options.instance)?.back_up(pgbackrest, options)?)
         }
-        BackupStoreOperation::Remove { archive, labels } => {
+        DatabaseBackupStoreOperation::Remove { archive, labels } => {
             backup::remove_backups(pgbackrest, &list_backups(pgbackrest)?, archive, labels)
         }
-        BackupStoreOperation::SetExpiry { archive, label, expires_s } => {
+        DatabaseBackupStoreOperation::SetExpiry { archive, label, expires_s } => {
             let time = expires_s.map_or_else(|| "never".to_owned(), |time| time.to_string());
             backup::set_backup_annotation(
                 pgbackrest,
@@ -156,7 +157,7 @@ fn run_backup_store_request(
                 &format!("expires_s={time}"),
             )
         }
-        BackupStoreOperation::Restore(options) => {
+        DatabaseBackupStoreOperation::Restore(options) => {
             let seed = &options.seed;
             let programs = PostgresPrograms::find(settings, seed.version)?;
             let directory = PostgresInstanceDirectory::lock_for_staging(
@@ -230,14 +231,18 @@ fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {
     Ok(())
 }
 
-fn inspect_node(input: &PostgresHelperInput, disk: &Path, ports: &[u16]) -> DatabaseNodeResources {
+fn inspect_node(
+    input: &PostgresHelperInput,
+    disk: &Path,
+    ports: &[u16],
+) -> DatabasePlacementNodeFacts {
     let directory = disk.join(&input.request.volume);
     let entries = fs::read_dir(&directory).ok().map(|entries| {
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     });
     let measured = if entries.is_some() { directory.as_path() } else { disk };
     let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
-    DatabaseNodeResources {
+    DatabasePlacementNodeFacts {
         versions: installed_versions(&input.settings).into_keys().collect(),
         free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
         memory_bytes: physical_memory_bytes(),

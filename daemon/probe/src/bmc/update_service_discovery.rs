@@ -3,9 +3,11 @@
 use super::redfish::{ROOT, collection_member_paths, get_linked_resource};
 use super::redfish_client::RedfishClient;
 use serde_json::Value;
-use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceHealthCheckReadFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
-use tiebeam_devices::firmware::vendor_profiles::{self, VendorDetectionResources, VendorProfile};
+use tiebeam_devices::firmware::vendor_profiles::{
+    self, BmcVendorProfile, VendorDetectionResources,
+};
 
 /// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
 /// read.
@@ -21,7 +23,7 @@ impl<'a> BmcUpdateService<'a> {
     pub async fn fetch_from_bmc(
         client: &mut RedfishClient<'_>,
         system: &'a Value,
-    ) -> Result<Self, DeviceCheckFailure> {
+    ) -> Result<Self, DeviceHealthCheckReadFailure> {
         let root = client.get(ROOT).await?;
         let service = get_linked_resource(client, &root["UpdateService"]).await?;
         Ok(BmcUpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
@@ -32,7 +34,7 @@ impl<'a> BmcUpdateService<'a> {
     pub async fn read_manager(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<(), DeviceCheckFailure> {
+    ) -> Result<(), DeviceHealthCheckReadFailure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
             self.manager =
@@ -53,7 +55,7 @@ impl<'a> BmcUpdateService<'a> {
     pub async fn read_enclosure_and_list_chassis(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<Vec<String>, DeviceCheckFailure> {
+    ) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
         let paths = collection_member_paths(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;
@@ -66,7 +68,7 @@ impl<'a> BmcUpdateService<'a> {
         VendorDetectionResources { root, system, service, manager, enclosure }
     }
 
-    pub fn vendor_profile(&self) -> &'static dyn VendorProfile {
+    pub fn vendor_profile(&self) -> &'static dyn BmcVendorProfile {
         vendor_profiles::detect_profile(self.vendor_detection_resources())
     }
 

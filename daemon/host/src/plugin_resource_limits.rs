@@ -3,7 +3,7 @@
 //! The shim polls `/proc` instead of setting cgroup limits. Those would need the `DelegateSubgroup`
 //! option, which requires systemd 254.
 
-use crate::sandbox::PluginSandboxSpec;
+use crate::plugin_sandbox::PluginSandboxSpec;
 use std::fs;
 use std::time::Duration;
 
