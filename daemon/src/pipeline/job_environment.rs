@@ -44,7 +44,7 @@ use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::ClusterJoinError;
+use tokio::task::JoinError;
 
 /// The maximum number of config changes that are undone to rebuild an old revision. The history
 /// stores a full copy of the configuration every `TREE_EVERY` revisions. The limit is twice that
@@ -550,7 +550,7 @@ impl DaemonJobEnvironment {
 async fn run_blocking_with_permit<T: Send + 'static>(
     permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, ClusterJoinError> {
+) -> Result<T, JoinError> {
     let permit = permits.acquire().await;
     let work = move || {
         let done = work();

@@ -1,6 +1,6 @@
 //! `db_info`: describes a database and its instances.
 
-use super::backup_schedule_jobs::{backup_schedule_jobs, describe_schedule};
+use super::backup_schedule_jobs::{backup_schedules, describe_schedule};
 use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! `db_set`: the internal child job that changes a database's entry. `job_list` omits this job.
 
-use super::backup_schedule_jobs::{backup_schedule_jobs, schedule_path};
+use super::backup_schedule_jobs::{backup_schedules, schedule_path};
 use super::database_lookup::{self, DB_NAME};
 use super::node_capacity_checks::database_using_port;
 use crate::database_handle::DatabaseHandle;
