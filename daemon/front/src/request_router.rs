@@ -310,12 +310,8 @@ async fn handle_rpc(
     endpoint: HttpEndpointKind,
 ) -> HttpResponse {
     if let Some(encoding) = request_body::content_encoding(&parts.headers) {
-        return discard_body_and_respond(
-            &parts,
-            body,
-            http_response::unsupported_encoding(encoding),
-        )
-        .await;
+        let refusal = http_response::unsupported_encoding(encoding);
+        return discard_body_and_respond(&parts, body, refusal).await;
     }
     let claim = extract_rpc_credentials(connection, &parts, endpoint);
     let max = match claim {

@@ -26,7 +26,7 @@ pub type JournalSummary = tiebeam_executor::command_journal::CommandJournalSumma
 /// The directory that holds one command's journal and output files.
 #[derive(Clone, Debug)]
 pub struct CommandJournalDir {
-    /// `<journal>/<job>/<key>`.
+    /// The folder with one command's journal and output: `<journal>/<job>/<name of the command>`.
     pub folder: PathBuf,
 }
 

@@ -110,7 +110,8 @@ fn log_history_read_error(error: HistoryError) -> JobError {
 }
 
 impl<'a> HistoryScanner<'a> {
-    /// Creates a scanner for the current State. `off_us` is the offset of the master's clock.
+    /// Creates a scanner for the current State. `off_us` is how far the master's wall clock is
+    /// ahead of the true time. It is subtracted from the times in records.
     pub fn new(engine: &'a Engine, off_us: i64) -> HistoryScanner<'a> {
         HistoryScanner { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
     }

@@ -87,7 +87,8 @@ async fn track_command(
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
         // The job has ended, but the outcome of one of its commands is still unknown. Wake the
-        // command agent, so that it checks this command again now that its tracker is gone.
+        // command agent to check this command again. It skipped the command while this task
+        // was watching it.
         engine.applied.notify_work_due();
     }
 }

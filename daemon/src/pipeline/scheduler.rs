@@ -150,11 +150,8 @@ async fn run_job_function_to_plan(
     let found = match tiebeam_jobs::definition_for_scheduled_job(&latest, live) {
         Ok(found) => found,
         Err(gone) => {
-            return JobReadsWritesAndOutput::unsuccessful(
-                view.revision,
-                gone.outcome(),
-                gone.to_string(),
-            );
+            let why = gone.to_string();
+            return JobReadsWritesAndOutput::unsuccessful(view.revision, gone.outcome(), why);
         }
     };
     drop(latest);
@@ -173,16 +170,9 @@ async fn run_job_function_to_plan(
         let Some(params) = decrypt_params(&engine.keys.cluster, &job).await else {
             return indeterminate("the job's parameters cannot be opened with this node's keys");
         };
-        job_function_runner::run_job_function(
-            engine,
-            found,
-            user,
-            &params,
-            view.clone(),
-            facts,
-            dry_run,
-        )
-        .await
+        let state = view.clone();
+        job_function_runner::run_job_function(engine, found, user, &params, state, facts, dry_run)
+            .await
     };
     tokio::pin!(function);
     let mut due = engine.applied.watch_due_work_while_jobs_run();

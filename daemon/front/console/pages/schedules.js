@@ -18,7 +18,11 @@ const buttons = ({ name, paused }) =>
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
   { head: "Name", cell: (row) => row.name },
-  { head: "When", cell: (row) => html`<code>${row.cron}</code> <small>${row.zone}</small>` },
+  {
+    head: "When",
+    cell: (row) => html`<code>${row.cron}</code> <small>${row.zone}</small>`,
+    wide: true,
+  },
   {
     head: "Job",
     cell: (row) => html`${row.job} ${Object.keys(row.params).length ? code(row.params) : null}`,

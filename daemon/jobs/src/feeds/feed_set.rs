@@ -127,9 +127,7 @@ fn call_removes_field(params: &Params, key: &str) -> bool {
 /// Validates the parameters and returns the unencrypted fields that the call sets.
 fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
     let all = configured_feeds(state);
-    let text = |key: &str| {
-        params.get(key).and_then(Value::as_str).filter(|_| !call_removes_field(params, key))
-    };
+    let text = |key| given_text(params, key);
     let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
     let form = params
         .get("as")
@@ -137,6 +135,43 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .transpose()
         .map_err(|why| RpcError::invalid("as", why))?;
     let form = form.or(old).unwrap_or_default();
+    check_field_rules(state, params, form, old)?;
+    let shown = text("to")
+        .map(|to| parse_feed_destination(form, to))
+        .transpose()
+        .map_err(|why| RpcError::invalid("to", why))?;
+    let after = if old.is_none() {
+        Some(state.chain.index)
+    } else {
+        feed_position_after_skip(state, params)?
+    };
+    let given = json!({
+        "as": form,
+        "receiver": shown,
+        "what": updated_feed_filter(state, params, form)?,
+        "authority": text("authority"),
+        "from": text("from"),
+        "after": after,
+    });
+    let mut fields = given.as_object().cloned().unwrap_or_default();
+    fields.retain(|_, value| !value.is_null());
+    Ok(fields)
+}
+
+/// A text parameter, unless the call removes that field.
+fn given_text<'a>(params: &'a Params, key: &str) -> Option<&'a str> {
+    params.get(key).and_then(Value::as_str).filter(|_| !call_removes_field(params, key))
+}
+
+/// `old` is the format of the stored feed, if there is one.
+fn check_field_rules(
+    state: &State,
+    params: &Params,
+    form: NotificationFormat,
+    old: Option<NotificationFormat>,
+) -> Result<(), RpcError> {
+    let text = |key| given_text(params, key);
+    let has_room = old.is_some() || configured_feeds(state).len() < FEEDS_MAX;
     let what = params
         .get("what")
         .map(NotificationFeedFilter::deserialize)
@@ -154,7 +189,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
             "from",
             "only a mail has a sender",
         ),
-        (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
+        (has_room, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
         (
             text("secret").is_none_or(is_valid_signing_key),
@@ -184,26 +219,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
         return Err(RpcError::invalid(field, why));
     }
-    let shown = text("to")
-        .map(|to| parse_feed_destination(form, to))
-        .transpose()
-        .map_err(|why| RpcError::invalid("to", why))?;
-    let after = if old.is_none() {
-        Some(state.chain.index)
-    } else {
-        feed_position_after_skip(state, params)?
-    };
-    let given = json!({
-        "as": form,
-        "receiver": shown,
-        "what": updated_feed_filter(state, params, form)?,
-        "authority": text("authority"),
-        "from": text("from"),
-        "after": after,
-    });
-    let mut fields = given.as_object().cloned().unwrap_or_default();
-    fields.retain(|_, value| !value.is_null());
-    Ok(fields)
+    Ok(())
 }
 
 /// Returns the history index in the parameter `skip` if it is ahead of the feed's cursor. The index

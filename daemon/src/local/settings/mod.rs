@@ -402,6 +402,7 @@ impl Settings {
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
         let loopback = self.metrics.listen.is_none_or(|address| address.ip().is_loopback());
         let advertise = self.advertise.as_deref();
+        let are_origins_valid = self.rpc.origins.iter().all(|origin| is_valid_http_origin(origin));
         let checks = [
             (self.listen.port() != 0, "listen", "the port must be given"),
             (
@@ -414,11 +415,7 @@ impl Settings {
                 "advertise",
                 "it must be given, because `listen` means every address",
             ),
-            (
-                self.rpc.origins.iter().all(|o| is_valid_http_origin(o)),
-                "rpc.origins",
-                "not SCHEME://HOST",
-            ),
+            (are_origins_valid, "rpc.origins", "not SCHEME://HOST"),
             (
                 self.rpc.hosts.iter().all(|h| is_ipv4_or_dns_name(h) || is_ipv6(h)),
                 "rpc.hosts",
