@@ -92,9 +92,11 @@ fn a_firmware_update_holds_an_act_back_until_it_ends_or_the_act_is_forced() {
     assert_eq!(patient.requests(), 0);
 
     // A BMC may return errors for a while during a firmware update.
-    patient.bmc.state().fault = Some(RedfishFault::LeakPassword);
-    patient.bmc.wait_for_reads(SYSTEM, 4);
-    assert_eq!(patient.requests(), 0);
+    for fault in [RedfishFault::FailUpdateTask, RedfishFault::LeakPassword] {
+        patient.bmc.state().fault = Some(fault);
+        patient.bmc.wait_for_reads(SYSTEM, 4);
+        assert_eq!(patient.requests(), 0);
+    }
     patient.bmc.state().fault = None;
     patient.bmc.state().set_update_state("Completed");
     assert_rebooted(&cluster, &waiting, "m1", "ssh");

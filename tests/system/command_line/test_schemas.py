@@ -7,7 +7,7 @@ import pytest
 import tiebeam
 from jsonschema import Draft202012Validator
 
-from lab.cluster import PASSWORD
+from lab.cluster import PASSWORD, PATIENCE
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +82,8 @@ def test_the_daemon_refuses_each_value_outside_an_enum_or_a_bound(cluster, docum
 def test_openapi_and_the_routes_agree(cluster, method, path, name, good, bad):
     tls = ssl.create_default_context(cafile=cluster.ca_file)
     base = f"{cluster.nodes[0].url}/api/v1"
-    with httpx.Client(base_url=base, auth=("admin", PASSWORD), verify=tls, trust_env=False) as http:
+    options = {"auth": ("admin", PASSWORD), "verify": tls, "trust_env": False, "timeout": PATIENCE}
+    with httpx.Client(base_url=base, **options) as http:
         operation = http.get("/openapi.json").json()["paths"][path][method]
         schema = next(one["schema"] for one in operation["parameters"] if one["name"] == name)
         usual = {"tc_worker_id": "m1", "task_name": "ping"} if method == "post" else {}

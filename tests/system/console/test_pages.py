@@ -93,6 +93,9 @@ def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules
     if name == "preview":
         button(page, "Preview").press("Enter")
     expect(page.locator("main")).to_contain_text(text)
+    if name == "overview":
+        # The devices and the other tiles load separately.
+        expect(page.locator("main")).to_contain_text("Jobs, 24 h")
     assert not (found := findings(page, name, node_modules)), found
     for _ in range(page.evaluate(WATCH_FOCUS) + 2):
         page.keyboard.press("Tab")

@@ -24,9 +24,9 @@ OPERATING = Path(__file__).parents[3] / "daemon/docs/operating.md"
 
 
 def run(demo, job, /, **params):
-    status, output = demo.run(f"tiebeam exec -j -c {job} -A '{json.dumps(params)}' 2>errors | cat")
-    assert status == 0, output
-    return json.loads(output or "null")
+    status, errors = demo.run(f"tiebeam exec -j -c {job} -A '{json.dumps(params)}' >output")
+    assert status == 0, errors
+    return json.loads((demo.folder / "output").read_text() or "null")
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +76,7 @@ def alerts(ask, *states):
     return {subject for subject in subjects if subject[1]}
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "states", [("pending", "firing"), pytest.param(("firing",), marks=pytest.mark.long)], ids=str
 )

@@ -36,7 +36,7 @@ def test_a_refused_message_is_a_problem_until_somebody_skips_it(cluster, feed, r
     feed(to=receiver.url, what=CHANGES)
     change()
     later = change()
-    problem = problem_with(cluster, "400")
+    problem = problem_with(cluster, "invalid_payload")
     refused = receiver.posts[0].message["id"]
     assert "400 Bad Request: invalid_payload" in problem and f"skip: {refused}`" in problem
     assert "of-the-hook" not in problem

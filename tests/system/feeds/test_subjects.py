@@ -13,6 +13,9 @@ def site(tmp_path_factory):
             site.machine(name, targets={"PSU": "1.0"})
         for version in ("1.0", "2.0", "3.0"):
             site.image("PSU", version)
+        # A change is archived after its answer, and a new feed would then send it.
+        newest = site.cluster.client.history
+        wait_for("the records", lambda: all(row.get("index") for row in newest(limit=5)))
         yield site
 
 

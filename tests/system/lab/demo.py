@@ -20,8 +20,15 @@ from .databases import shared_folder
 
 COLUMNS = 132
 BLOCK = re.compile(r"<!-- demo(?:: status (\d+))? -->\n```console\n(.*?)```", re.S)
-# The nodes of the demo have the ids 11 to 13. Versions such as 1.15.2 have more parts.
-JOB_ID = re.compile(r"(?<![\d.])1[1-3]\.\d+(?![\d]|\.\d)")
+# The nodes of the demo have the ids 11 to 13. Versions such as 1.15.2 have more parts, and
+# durations have a unit.
+JOB_ID = re.compile(r"(?<![\d.])1[1-3]\.\d+(?!\d|\.\d| s\b)")
+# A busy machine must not cause an election, and a full disk must not make the nodes refuse jobs.
+SETTINGS = {
+    "TIEBEAMD_RAFT_ELECTION_TICKS": "60",
+    "TIEBEAMD_DISK_FREE_PERCENT_MIN": "0",
+    "TIEBEAMD_DISK_FREE_BYTES_MIN": "16MiB",
+}
 
 
 @dataclass
@@ -73,7 +80,7 @@ class Demo:
 def open_demo(folder, *arguments, executable=None, listen=None, variables=None):
     """Keeps the demo's data in memory, because a full disk would be a problem of its database."""
     with shared_folder(in_memory=True) as temporary:
-        environment = os.environ | {"TMPDIR": str(temporary)} | (variables or {})
+        environment = os.environ | SETTINGS | {"TMPDIR": str(temporary)} | (variables or {})
         yield from _run_demo(folder, arguments, executable, listen, environment)
 
 

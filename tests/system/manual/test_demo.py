@@ -25,7 +25,7 @@ REPEATABLE += ("cat $TIEBEAM_ETC",)
 
 def shape(output):
     """An output without what differs from run to run: numbers, hashes, and line breaks."""
-    output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*", "", output, flags=re.M)
+    output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*| \(masters: [^)]*\)", "", output, flags=re.M)
     return " ".join(re.sub(r"\d+", "0", output).split())
 
 
@@ -45,6 +45,7 @@ def test_a_page_shows_what_the_demo_prints(tmp_path, page):
     assert page_steps
     real_ids = {}
     with open_demo(tmp_path) as demo:
+        assert "there is no database" not in demo.banner, demo.banner
         for step in page_steps:
             command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
             status, output = run_step(demo, command, step.output)

@@ -59,6 +59,7 @@ def test_a_dead_node_raises_an_alert(cluster, ask):
     def named():
         return [each["alertname"] for each in alerts(ask) if each.get("instance") == dead.address]
 
-    before = set(named())
+    # One slow scrape raises this alert for a moment.
+    before = set(named()) - {"TiebeamNodeDown"}
     dead.kill9()
     wait_for("the alert", lambda: set(named()) - before, pause=0.5)

@@ -83,7 +83,9 @@ async fn run_system_operation(
     }
     if client.conversation.operation == BmcOperation::Identify {
         let task = Box::pin(find_running_update_task(client, &resource)).await;
-        (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
+        system.has_told_tasks =
+            task.as_ref().is_ok_and(|running| running.is_some() || !client.has_unreadable_task);
+        system.updating = task.unwrap_or_default();
     }
     let mut report = BmcOperationReport::default();
     match client.conversation.operation {

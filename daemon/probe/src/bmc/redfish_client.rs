@@ -71,6 +71,9 @@ struct KeyPinnedBmcConnection {
 /// A Redfish client for a BMC whose key is trusted.
 pub struct RedfishClient<'a> {
     pub conversation: BmcOperationContext<'a>,
+    /// Whether the BMC has answered the read of a task with a server error. That task may have
+    /// expired, or may still run.
+    pub has_unreadable_task: bool,
     link: KeyPinnedBmcConnection,
 }
 
@@ -252,7 +255,7 @@ impl<'a> RedfishClient<'a> {
             session: None,
         };
         link.handshake(peer).await?;
-        Ok(RedfishClient { conversation, link })
+        Ok(RedfishClient { conversation, has_unreadable_task: false, link })
     }
 
     /// The pin (hash) of the BMC's TLS public key.
@@ -387,6 +390,7 @@ impl<'a> RedfishClient<'a> {
     /// all kinds of error statuses for an expired task.
     pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceHealthCheckReadFailure> {
         let answer = self.link.get_with_redirects(path).await?;
+        self.has_unreadable_task |= answer.status().is_server_error();
         match answer.status() {
             StatusCode::UNAUTHORIZED => Err(self.record_login_denied("")),
             StatusCode::SERVICE_UNAVAILABLE => {

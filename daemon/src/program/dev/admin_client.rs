@@ -1,6 +1,7 @@
 //! The RPC client with which `tiebeamd dev` runs its setup jobs as `admin`.
 
 use crate::local::secret_wrapper::Secret;
+use crate::local::wall_clock::wall_now;
 use crate::program::join::pinned_https::{
     self, PinnedHttpsError, PinnedHttpsRequest, PinnedHttpsResponse,
 };
@@ -10,13 +11,17 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tiebeam_proto::outcome::UNFINISHED;
 use tokio::time::Instant;
 
 /// Timeout for finding a master.
 const MASTER_WAIT: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(200);
+
+static CALLS_SENT: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, thiserror::Error)]
 pub enum DevAdminCallError {
@@ -89,12 +94,21 @@ impl DevClusterAdminClient {
         params: Value,
         reason: Option<&str>,
     ) -> Result<Value, DevAdminCallError> {
-        let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
-            "params": [job, {"params": params, "reason": reason}]});
-        let reply = self.send(Method::POST, "/", call.to_string().into()).await?;
-        match reply.status {
-            401 => Err(DevAdminCallError::Login(self.password_file.clone())),
-            _ => parse_job_output(job, &reply.body),
+        // With a request id, a call that is sent again after an election does not run twice.
+        let request_id = format!("dev-{}-{}", wall_now().0, CALLS_SENT.fetch_add(1, Relaxed));
+        let options = json!({"params": params, "reason": reason, "request_id": request_id});
+        let call =
+            json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": [job, options]});
+        let until = Instant::now() + MASTER_WAIT;
+        loop {
+            let reply = self.send(Method::POST, "/", call.to_string().into()).await?;
+            if reply.status == 401 {
+                return Err(DevAdminCallError::Login(self.password_file.clone()));
+            }
+            if !is_unfinished(&reply.body) || Instant::now() > until {
+                return parse_job_output(job, &reply.body);
+            }
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
@@ -138,6 +152,12 @@ impl DevClusterAdminClient {
         }
         Err(last.map_or(DevAdminCallError::NoMaster, DevAdminCallError::Dial))
     }
+}
+
+/// A master that loses its leadership answers before the job has ended.
+fn is_unfinished(body: &[u8]) -> bool {
+    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
+    answer["result"]["result_code"] == UNFINISHED
 }
 
 /// Extracts a job's output from the response to `job_exec`. If the node refused the call, the body

@@ -31,6 +31,8 @@ pub enum RedfishFault {
     LeakPassword,
     /// The answer to a reset is an error that quotes the password.
     LeakPasswordOnReset,
+    /// The answer about the update's task is a server error.
+    FailUpdateTask,
 }
 
 /// The state of one BMC.
@@ -131,6 +133,7 @@ impl RedfishState {
             (.., Some(RedfishFault::LeakPassword)) => {
                 error(500, &format!("cannot hash {PASSWORD}"))
             }
+            ("GET", UPDATE, Some(RedfishFault::FailUpdateTask)) => error(500, "internal error"),
             ("POST", RESET, Some(RedfishFault::LeakPasswordOnReset)) => {
                 error(403, &format!("{USER} with {PASSWORD} has no licence"))
             }
