@@ -111,8 +111,7 @@ pub struct PostgresInstanceStatus {
     pub epoch: u32,
     /// The highest election epoch or PostgreSQL timeline that is recorded for this data directory.
     pub data_epoch: u32,
-    /// Identifies the lineage of the data directory, usually by the raft log index at which the
-    /// lineage began. A reset or a forced failover begins a new lineage.
+    /// The generation of the data in this directory. A reset or a forced failover begins a new one.
     pub data_base: u64,
     /// Whether the data directory is complete.
     pub has_data: bool,

@@ -207,8 +207,8 @@ fn step_to_end_election(
         FailoverElectionQuorum::All => instances.keys().all(is_settled),
         FailoverElectionQuorum::Any => has_waited || instances.keys().all(is_settled),
     };
-    // WAL positions are comparable only within one lineage of the data. Consider only the instances
-    // of the newest lineage, which has the highest `data_base`.
+    // WAL positions are comparable only within one generation of the data. Consider only the
+    // instances of the newest generation, which has the highest `data_base`.
     let is_forced = state.needs == FailoverElectionQuorum::Any;
     let history =
         |status: &PostgresInstanceStatus| (status.data_base, is_forced && status.is_trusted);

@@ -1,7 +1,7 @@
 //! The WAL archive of a database: whether it is in use, and when the master must stop archiving to
 //! it.
 //!
-//! An archive covers one continuous lineage of the data. It ends if the data is replaced, if
+//! An archive covers one continuous generation of the data. It ends if the data is replaced, if
 //! backups move to another volume, or if the store is unreachable for too long. The next backup
 //! begins a new archive.
 
@@ -19,8 +19,8 @@ pub struct WalArchiveConfig {
     pub volume: String,
     /// The name of pgBackRest's stanza.
     pub name: String,
-    /// Identifies the lineage of the data that was archived. The archive is in use only while this
-    /// equals the `base` of the database's failover state.
+    /// Identifies the generation of the data that was archived. The archive is in use only while
+    /// this equals the `base` of the database's failover state.
     pub base: u64,
     /// The database's `backup_end_s` when the archive began. While the two values are equal, the
     /// archive has no backup yet.

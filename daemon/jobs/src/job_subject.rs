@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use tiebeam_devices::hostlist;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_proto::timeline::rows::ellipsize;
 
 /// Maximum number of devices in a job's subject. This limit and the following ones keep a
 /// notification small enough for chat services and syslog.
@@ -68,13 +69,6 @@ impl JobAffectedResources {
     fn describe_nodes(&self) -> Option<String> {
         let nodes = Vec::from_iter(self.nodes.iter().copied());
         (!nodes.is_empty()).then(|| crate::node_selector::format_nodes(&nodes))
-    }
-}
-
-pub(crate) fn ellipsize(text: &str, chars_max: usize) -> String {
-    match text.char_indices().nth(chars_max) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }
 

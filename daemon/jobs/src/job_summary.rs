@@ -1,11 +1,11 @@
 //! Describes a job's changes and parameters in words. The console's lists show these instead of
 //! truncated JSON.
 
-use crate::job_subject::ellipsize;
 use serde_json::Value;
 use tiebeam_core::ConfigPath;
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
+use tiebeam_proto::timeline::rows::ellipsize;
 
 const LISTED_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 60;

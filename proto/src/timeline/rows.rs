@@ -279,7 +279,8 @@ pub(super) fn format_value(value: &Value) -> String {
     }
 }
 
-pub(super) fn ellipsize(text: &str, chars: usize) -> String {
+/// Cuts a text after `chars` characters, and marks the cut with `…`.
+pub fn ellipsize(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

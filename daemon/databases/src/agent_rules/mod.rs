@@ -302,7 +302,7 @@ impl PostgresAgentStateMachine {
         let is_last = state.last == spec.node;
         if is_last && metadata.reported == (state.won_epoch, spec.raft_id) {
             // This instance won the election with its current data, so that data belongs to the
-            // database's current lineage (`base`).
+            // database's current generation (`base`).
             if metadata.base != state.base {
                 metadata.base = state.base;
                 metadata.epoch = state.won_epoch;

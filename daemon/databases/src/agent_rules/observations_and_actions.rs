@@ -176,8 +176,8 @@ pub enum PostgresAgentAction {
 /// The fate of the old data directory in a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OldDataDirectoryPolicy {
-    /// Keeps the old data in a separate directory. That data belongs to an abandoned lineage, and
-    /// may hold the only copy of some commits.
+    /// Keeps the old data in a separate directory. That data belongs to an abandoned generation,
+    /// and may hold the only copy of some commits.
     SetAside,
     RemoveAfterCopy,
     /// Removes the old data before the copy if disk space is short. This is safe, because no
