@@ -3,7 +3,7 @@
 use crate::async_client::Client;
 use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
-use crate::known_nodes::KnownNodesAndMaster;
+use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
 use crate::rpc_caller::{CallTimeouts, ClientCredentials, RetryingRpcSender};
 use crate::secret::Secret;
@@ -20,27 +20,24 @@ pub struct ClientBuilder {
     ca_file: Option<PathBuf>,
     certificate: Option<ClientCertificatePaths>,
     user: Option<String>,
-    password: Option<SecretSource>,
-    token: Option<SecretSource>,
+    password: Option<ClientCredentialSource>,
+    token: Option<ClientCredentialSource>,
     timeouts: CallTimeouts,
     no_discovery: bool,
 }
 
 #[derive(Clone, Debug)]
-enum SecretSource {
+enum ClientCredentialSource {
     Given(Secret),
     File(PathBuf),
 }
 
-impl SecretSource {
+impl ClientCredentialSource {
     fn read(self, what: &'static str) -> Result<Secret, Error> {
         match self {
-            SecretSource::Given(secret) => Ok(secret),
-            SecretSource::File(path) => Secret::read(&path).map_err(|source| Error::File {
-                what,
-                path,
-                source: source.into(),
-            }),
+            ClientCredentialSource::Given(secret) => Ok(secret),
+            ClientCredentialSource::File(path) => Secret::read(&path)
+                .map_err(|source| Error::File { what, path, source: source.into() }),
         }
     }
 }
@@ -92,28 +89,28 @@ impl ClientBuilder {
     /// The user's password.
     #[must_use]
     pub fn password(mut self, password: Secret) -> Self {
-        self.password = Some(SecretSource::Given(password));
+        self.password = Some(ClientCredentialSource::Given(password));
         self
     }
 
     /// A file that holds the user's password.
     #[must_use]
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.password = Some(SecretSource::File(path.into()));
+        self.password = Some(ClientCredentialSource::File(path.into()));
         self
     }
 
     /// A bearer token from `user_login`. It takes precedence over user and password.
     #[must_use]
     pub fn token(mut self, token: Secret) -> Self {
-        self.token = Some(SecretSource::Given(token));
+        self.token = Some(ClientCredentialSource::Given(token));
         self
     }
 
     /// A file that holds a token.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.token = Some(SecretSource::File(path.into()));
+        self.token = Some(ClientCredentialSource::File(path.into()));
         self
     }
 
@@ -195,7 +192,7 @@ impl ClientBuilder {
         let transport = ClientHttpTransport::new(tls);
         // A unix socket needs no discovery, because the local node forwards calls to the master.
         let discovers = self.socket.is_none() && !self.no_discovery;
-        let roster = KnownNodesAndMaster::new(members, discovers);
+        let roster = KnownClusterNodes::new(members, discovers);
         Ok(Client::new(RetryingRpcSender::new(roster, transport, credentials, self.timeouts)))
     }
 }

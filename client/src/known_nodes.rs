@@ -18,26 +18,26 @@ const DISCOVERED_MAX: usize = 71;
 
 /// The node addresses that a client knows, and the last known master.
 #[derive(Debug)]
-pub(crate) struct KnownNodesAndMaster {
+pub(crate) struct KnownClusterNodes {
     configured: Vec<NodeAddress>,
     discovers: bool,
-    state: Mutex<NodeDiscoveryState>,
+    state: Mutex<DiscoveredNodeAddresses>,
 }
 
 #[derive(Debug, Default)]
-struct NodeDiscoveryState {
+struct DiscoveredNodeAddresses {
     master: Option<NodeAddress>,
     discovered: Vec<NodeAddress>,
     refreshed_at: Option<Instant>,
 }
 
-impl KnownNodesAndMaster {
+impl KnownClusterNodes {
     /// Starts with the configured nodes. `discovers` enables the discovery of the others.
-    pub(crate) fn new(configured: Vec<NodeAddress>, discovers: bool) -> KnownNodesAndMaster {
-        KnownNodesAndMaster { configured, discovers, state: Mutex::default() }
+    pub(crate) fn new(configured: Vec<NodeAddress>, discovers: bool) -> KnownClusterNodes {
+        KnownClusterNodes { configured, discovers, state: Mutex::default() }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, NodeDiscoveryState> {
+    fn lock_state(&self) -> MutexGuard<'_, DiscoveredNodeAddresses> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn master_is_tried_first_and_discovered_nodes_last() {
         let address = |text: &str| NodeAddress::parse(text).expect("an address");
-        let roster = KnownNodesAndMaster::new(vec![address("a:1"), address("b:1")], true);
+        let roster = KnownClusterNodes::new(vec![address("a:1"), address("b:1")], true);
         assert!(roster.claim_discovery_if_due() && !roster.claim_discovery_if_due());
         let nodes = json!({"11": {"address": "b:1"}, "12": {"address": "c:1"},
             "13": {"address": "http://d:1"}, "14": {}});
@@ -111,6 +111,6 @@ mod tests {
         roster.set_discovered(&json!({"result_output": {"11": {"address": "e:1"}}}));
         roster.set_master(None);
         assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("e:1")]);
-        assert!(!KnownNodesAndMaster::new(Vec::new(), false).claim_discovery_if_due());
+        assert!(!KnownClusterNodes::new(Vec::new(), false).claim_discovery_if_due());
     }
 }

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, HttpSendFailure,
 };
-use crate::known_nodes::KnownNodesAndMaster;
+use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
 use crate::secret::Secret;
 use base64::Engine;
@@ -92,7 +92,7 @@ impl OutgoingRpcCall<'_> {
 /// calls of a client share.
 #[derive(Debug)]
 pub(crate) struct RetryingRpcSender {
-    pub(crate) roster: KnownNodesAndMaster,
+    pub(crate) roster: KnownClusterNodes,
     pub(crate) transport: ClientHttpTransport,
     credentials: RwLock<ClientCredentials>,
     pub(crate) timeouts: CallTimeouts,
@@ -112,7 +112,7 @@ enum CallRetryAction {
 
 impl RetryingRpcSender {
     pub(crate) fn new(
-        roster: KnownNodesAndMaster,
+        roster: KnownClusterNodes,
         transport: ClientHttpTransport,
         credentials: ClientCredentials,
         timeouts: CallTimeouts,

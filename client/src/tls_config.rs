@@ -31,7 +31,7 @@ pub(crate) fn client_config(
     certificate: Option<&ClientCertificatePaths>,
 ) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = CaFileVerifier::new(ca_file, provider.clone())?;
+    let verifier = PinnedCaServerVerifier::new(ca_file, provider.clone())?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Tls { source: error.into() })?
@@ -60,16 +60,16 @@ pub(crate) fn client_config(
 /// certificates. The inner verifier rejects those as server certificates, although OpenSSL, Java
 /// and Go accept them.
 #[derive(Debug)]
-struct CaFileVerifier {
+struct PinnedCaServerVerifier {
     verifier: Arc<WebPkiServerVerifier>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
-impl CaFileVerifier {
+impl PinnedCaServerVerifier {
     fn new(
         ca_file: &Path,
         provider: Arc<rustls::crypto::CryptoProvider>,
-    ) -> Result<CaFileVerifier, Error> {
+    ) -> Result<PinnedCaServerVerifier, Error> {
         let certificates = read_certificates("CA file", ca_file)?;
         let mut roots = RootCertStore::empty();
         for certificate in &certificates {
@@ -78,7 +78,7 @@ impl CaFileVerifier {
         }
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().map_err(|error| Error::Tls { source: error.into() })?;
-        Ok(CaFileVerifier { verifier, certificates })
+        Ok(PinnedCaServerVerifier { verifier, certificates })
     }
 
     /// Whether the certificate was rejected only for being a CA certificate, and is itself in the
@@ -95,7 +95,7 @@ impl CaFileVerifier {
     }
 }
 
-impl ServerCertVerifier for CaFileVerifier {
+impl ServerCertVerifier for PinnedCaServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

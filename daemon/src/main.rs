@@ -14,7 +14,7 @@ use tiebeamd::local::self_restart;
 use tiebeamd::program::daemon_run_error::DaemonRunError;
 use tiebeamd::program::init::ClusterInitOptions;
 use tiebeamd::program::join::enroll::{self, JoinOptions};
-use tiebeamd::program::new_node_args::NewNodeArgs;
+use tiebeamd::program::new_node_args::NodeSetupCliArgs;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
 /// Under load, the system allocator takes a third of the daemon's CPU time. mimalloc halves that.
@@ -34,7 +34,7 @@ enum DaemonSubcommand {
     /// Create a one-node cluster in an empty data directory
     Init {
         #[command(flatten)]
-        node: NewNodeArgs,
+        node: NodeSetupCliArgs,
         /// The cluster's name
         #[arg(long)]
         cluster: String,
@@ -102,7 +102,7 @@ enum DaemonSubcommand {
 #[derive(clap::Args)]
 struct JoinArguments {
     #[command(flatten)]
-    node: NewNodeArgs,
+    node: NodeSetupCliArgs,
     /// Any node of the cluster
     #[arg(long, value_name = "HOST:PORT")]
     master: String,
@@ -139,7 +139,7 @@ fn main() -> ExitCode {
     }
     match arguments.command {
         DaemonSubcommand::Init { node, cluster, admin_password_file } => {
-            let NewNodeArgs { data, node_id, name, listen, advertise } = node;
+            let NodeSetupCliArgs { data, node_id, name, listen, advertise } = node;
             let options = ClusterInitOptions {
                 data,
                 node_id,
@@ -241,7 +241,7 @@ fn run_join(args: JoinArguments) -> ExitCode {
         Ok(token) => token,
         Err(error) => return report_failure(&error),
     };
-    let NewNodeArgs { data, node_id, name, listen, advertise } = args.node;
+    let NodeSetupCliArgs { data, node_id, name, listen, advertise } = args.node;
     let options =
         JoinOptions { data, node_id, name, listen, advertise, master: args.master, token };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

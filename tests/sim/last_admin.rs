@@ -11,13 +11,14 @@ use std::sync::Arc;
 use tiebeam_core::fixture;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
-    SingleEntryJobProposal,
+    Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
 use tiebeam_jobs::environment_traits::DerivedSecretHashAndNonce;
 use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{ClusterAccess, CryptoOperationsForJobs, HistoryAccess};
+use tiebeam_jobs::environment_traits::{
+    ClusterAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs,
+};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -32,11 +33,11 @@ impl stub::StubJobEnvironment for PasswordOnlyWorld {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccess {
+    fn history(&self) -> &dyn HistoryAccessForJobs {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccess {
+    fn cluster(&self) -> &dyn ClusterAccessForJobs {
         self
     }
 
@@ -87,7 +88,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Plans the job against `state`, as the master does with its latest State.
-fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobReadsWritesAndOutput) {
+fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobFunctionResult) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
     let params = job_call_validation::check_params(&job.declaration, given).expect("well formed");
@@ -102,7 +103,7 @@ fn apply(
     state: &mut State,
     admitted: &State,
     ask: &AdminJobCall,
-    planned: &(Params, JobReadsWritesAndOutput),
+    planned: &(Params, JobFunctionResult),
 ) -> bool {
     let declaration = &tiebeam_jobs::find_job(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
@@ -200,7 +201,7 @@ fn interleavings() -> Vec<[Step; 4]> {
 /// Runs the two calls in this order; a stale plan is made again at once, as the master does.
 fn race(asks: &[AdminJobCall; 2], order: &[Step; 4]) -> State {
     let mut state = two_administrators();
-    let mut planned: [Option<(State, (Params, JobReadsWritesAndOutput))>; 2] = [None, None];
+    let mut planned: [Option<(State, (Params, JobFunctionResult))>; 2] = [None, None];
     for step in order {
         match *step {
             Step::Plan(who) => planned[who] = Some((state.clone(), plan(&state, &asks[who]))),

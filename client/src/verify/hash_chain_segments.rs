@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 /// Lines of one file with consecutive record indexes.
-struct ConsecutiveHashChainLines {
+struct HashChainSegment {
     path: PathBuf,
     first_line: u64,
     first: u64,
@@ -16,7 +16,7 @@ struct ConsecutiveHashChainLines {
 /// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
 pub(super) struct HashChainSegmentCollector {
-    runs: Vec<ConsecutiveHashChainLines>,
+    runs: Vec<HashChainSegment>,
     /// Whether the next line is in the same file as the one before it.
     same_file: bool,
 }
@@ -65,7 +65,7 @@ impl HashChainSegmentCollector {
         self.same_file = true;
         let path = path.to_owned();
         let first_line = line;
-        self.runs.push(ConsecutiveHashChainLines {
+        self.runs.push(HashChainSegment {
             path,
             first_line,
             first: index,
@@ -80,7 +80,7 @@ impl HashChainSegmentCollector {
     pub(super) fn merge_and_verify_segments(mut self) -> HistoryHashChainVerification {
         self.runs.sort_by_key(|run| run.first);
         let mut findings = Vec::new();
-        let mut before = None::<&ConsecutiveHashChainLines>;
+        let mut before = None::<&HashChainSegment>;
         for run in &self.runs {
             let wrong = before.map_or_else(
                 || check_genesis_link(run),
@@ -102,14 +102,14 @@ impl HashChainSegmentCollector {
     }
 }
 
-fn check_genesis_link(run: &ConsecutiveHashChainLines) -> Option<(u64, String)> {
+fn check_genesis_link(run: &HashChainSegment) -> Option<(u64, String)> {
     let wrong = run.first == 1 && run.previous != GENESIS;
     wrong.then(|| (1, "record 1 does not begin a chain".to_owned()))
 }
 
 fn check_segments_connect(
-    before: &ConsecutiveHashChainLines,
-    run: &ConsecutiveHashChainLines,
+    before: &HashChainSegment,
+    run: &HashChainSegment,
 ) -> Option<(u64, String)> {
     if run.first <= before.last {
         return Some((run.first, format!("record {} has a second line", run.first)));

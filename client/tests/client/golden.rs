@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tiebeam::cli::commands;
 use tiebeam::cli::commands::{
     cancel, completion, config, confirm_and_revert, databases, devices, follow, help, history,
-    job_file, list_available_jobs, login, result_printer, show, start, status, verify, wait,
+    list_available_jobs, login, print_job_file, result_printer, show, start, status, verify, wait,
     what_happened,
 };
 use tiebeam::cli::output::output_settings::OutputSettings;
@@ -79,8 +79,10 @@ const GOLDEN: &[(&str, Rendering)] = &[
     }),
     ("show", |s| show::render_job_record(&replies::record(), s)),
     ("show-running", |s| show::render_job_record(&replies::running_record(), s)),
-    ("file", |s| job_file::render_job_file("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)),
-    ("file-command", |s| job_file::render_command_output("up 3 days\u{1b}[2J\n0 users", s)),
+    ("file", |s| {
+        print_job_file::render_job_file("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)
+    }),
+    ("file-command", |s| print_job_file::render_command_output("up 3 days\u{1b}[2J\n0 users", s)),
     ("jobs", |s| list_available_jobs::render_job_table(&replies::jobs(), s)),
     ("help", |s| help::render_job_help(replies::help_text(), s)),
     ("config-get", |s| s.render_value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),

@@ -7,7 +7,7 @@ use crate::feature_level;
 
 /// A top-level key of the configuration tree.
 #[derive(Debug)]
-pub struct ConfigTreeTopLevelKeySpec {
+pub struct ConfigSectionDeclaration {
     /// The key.
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
@@ -41,13 +41,13 @@ const fn define_section(
     since_level: u32,
     jobs: &'static str,
     rollback: ConfigRollbackRule,
-) -> ConfigTreeTopLevelKeySpec {
-    ConfigTreeTopLevelKeySpec { name, since_level, changed_by: Some(jobs), rollback }
+) -> ConfigSectionDeclaration {
+    ConfigSectionDeclaration { name, since_level, changed_by: Some(jobs), rollback }
 }
 
 /// All configuration sections. A rollback restores them in this order, so a schema is restored
 /// before the values that it covers.
-pub static SECTIONS: &[ConfigTreeTopLevelKeySpec] = &[
+pub static SECTIONS: &[ConfigSectionDeclaration] = &[
     define_section(
         "settings",
         0,
@@ -84,7 +84,7 @@ pub static SECTIONS: &[ConfigTreeTopLevelKeySpec] = &[
         "config_set",
         ConfigRollbackRule::With(&["config_set", "config_delete"]),
     ),
-    ConfigTreeTopLevelKeySpec {
+    ConfigSectionDeclaration {
         name: "cluster",
         since_level: 0,
         changed_by: None,
@@ -154,7 +154,7 @@ pub static SECTIONS: &[ConfigTreeTopLevelKeySpec] = &[
 ];
 
 /// The section with this name, at any feature level.
-pub fn find_section(name: &str) -> Option<&'static ConfigTreeTopLevelKeySpec> {
+pub fn find_section(name: &str) -> Option<&'static ConfigSectionDeclaration> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 

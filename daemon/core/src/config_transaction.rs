@@ -1,12 +1,12 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
-//! yields a [`JobReadsWritesAndOutput`].
+//! yields a [`JobFunctionResult`].
 
 use crate::config_path::ConfigPath;
 use crate::config_tree::{self, ConfigTree, ConfigTreeError};
 use crate::config_validation::ConfigViolation;
 use crate::membership::MemberChange;
 use crate::raft_proposal::{
-    ConfigReadSetEntry, DerivedSecretRef, JobReadsWritesAndOutput, PlannedStateWrite,
+    ConfigReadSetEntry, JobFunctionResult, JobOutputSecretRef, PlannedStateWrite,
 };
 use crate::replicated_state::State;
 use crate::tree_diff;
@@ -23,7 +23,7 @@ pub struct ConfigTransaction {
     config: ConfigTree,
     reads: BTreeMap<String, Option<u64>>,
     writes: Vec<PlannedStateWrite>,
-    derived: Vec<DerivedSecretRef>,
+    derived: Vec<JobOutputSecretRef>,
     warnings: Vec<String>,
     member: Option<MemberChange>,
 }
@@ -117,7 +117,7 @@ impl ConfigTransaction {
 
     /// Registers the inputs from which a secret in the job's output can be derived again, so that
     /// the secret itself need not be stored.
-    pub fn add_derived_secret(&mut self, derived: DerivedSecretRef) {
+    pub fn add_derived_secret(&mut self, derived: JobOutputSecretRef) {
         self.derived.push(derived);
     }
 
@@ -156,11 +156,11 @@ impl ConfigTransaction {
         outcome: Outcome,
         error: Option<String>,
         output: Option<Value>,
-    ) -> JobReadsWritesAndOutput {
+    ) -> JobFunctionResult {
         let reads =
             self.reads.into_iter().map(|(path, seen)| ConfigReadSetEntry { path, seen }).collect();
         let ok = outcome == Outcome::Ok;
-        JobReadsWritesAndOutput {
+        JobFunctionResult {
             base_revision: self.base.revision,
             reads,
             writes: if ok { self.writes } else { Vec::new() },
@@ -176,12 +176,12 @@ impl ConfigTransaction {
     }
 
     /// Converts the transaction into the plan of a successful job.
-    pub fn into_ok_plan(self, output: Option<Value>) -> JobReadsWritesAndOutput {
+    pub fn into_ok_plan(self, output: Option<Value>) -> JobFunctionResult {
         self.into_plan(Outcome::Ok, None, output)
     }
 
     /// Converts the transaction into the plan of an unsuccessful job, and discards the writes.
-    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobReadsWritesAndOutput {
+    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobFunctionResult {
         self.into_plan(outcome, Some(error), None)
     }
 }

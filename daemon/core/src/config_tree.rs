@@ -18,7 +18,7 @@ use crate::config_path::{ConfigPath, can_round_trip_json};
 pub use error::ConfigTreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-pub(crate) use redacted::RedactedConfigNode;
+pub(crate) use redacted::RedactingConfigSerializer;
 use redacted::redact;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

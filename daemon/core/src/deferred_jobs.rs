@@ -34,7 +34,7 @@ pub struct JobStartWindow {
 /// The master's proposal to queue a deferred job that is due. The master decides this because apply
 /// must not read the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnqueueDeferredJob {
+pub struct EnqueueDeferredJobProposal {
     /// The job's sequence number.
     pub job: u64,
     /// Microseconds that have passed since `not_before`.
@@ -50,10 +50,10 @@ impl Job {
 
 impl State {
     /// The deferred jobs that are due at the wall time `now`, earliest first.
-    pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueDeferredJob> {
+    pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueDeferredJobProposal> {
         let due = self.deferred.iter().filter_map(|job| {
             let time = self.jobs[job].start?.not_before?;
-            Some(EnqueueDeferredJob {
+            Some(EnqueueDeferredJobProposal {
                 job: *job,
                 late_us: now.0.checked_sub(time.0)?.try_into().ok()?,
             })

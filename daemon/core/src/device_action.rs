@@ -26,7 +26,7 @@ pub const EXPIRED: &str = "expired";
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobPermitScope {
+pub struct PermitsCoveringJob {
     /// The ids of the caller's permits (rights to perform device actions) that cover the call.
     pub permits: Vec<u64>,
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
@@ -53,7 +53,7 @@ pub struct ActionOnDevice {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceCommandStopAndPermitFlags {
+pub struct DeviceCommandExecutionFlags {
     /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
     pub expires: bool,
     /// The command is sent to the device itself. The job's first such command consumes a use of a
@@ -63,9 +63,9 @@ pub struct DeviceCommandStopAndPermitFlags {
     pub restores: bool,
 }
 
-impl DeviceCommandStopAndPermitFlags {
+impl DeviceCommandExecutionFlags {
     pub(crate) fn is_default(&self) -> bool {
-        *self == DeviceCommandStopAndPermitFlags::default()
+        *self == DeviceCommandExecutionFlags::default()
     }
 }
 

@@ -5,7 +5,7 @@
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::initial_state::InitialClusterParams;
 use crate::raft_proposal::{
-    Body, CommandEnded, CommandRunIntent, JobSubmission, Proposal, RaftProposalHeader,
+    Body, CommandEnded, JobSubmission, NodeCommandIntentProposal, Proposal, RaftProposalHeader,
     RequiredJobRights,
 };
 use crate::replicated_state::State;
@@ -81,8 +81,8 @@ pub fn command_ended_entry(result: &str) -> Body {
 
 /// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
-    Body::Intent(CommandRunIntent {
-        terms: crate::device_action::DeviceCommandStopAndPermitFlags::default(),
+    Body::Intent(NodeCommandIntentProposal {
+        terms: crate::device_action::DeviceCommandExecutionFlags::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,

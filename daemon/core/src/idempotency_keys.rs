@@ -4,7 +4,7 @@
 //! the time of the newest evicted key. An unknown UUIDv7 from before that time may have been used
 //! already, so it is refused. A temporarily wrong wall clock cannot leave that time in the future.
 
-use crate::raft_proposal::IdempotencyKeyAndDigest;
+use crate::raft_proposal::JobIdempotencyKey;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub enum IdempotencyKeyLookupResult {
 
 impl UsedRequestIdTable {
     /// Looks up `user`'s key.
-    pub fn look_up(&self, user: &str, key: &IdempotencyKeyAndDigest) -> IdempotencyKeyLookupResult {
+    pub fn look_up(&self, user: &str, key: &JobIdempotencyKey) -> IdempotencyKeyLookupResult {
         match self.used.get(user_scoped_key(user, &key.key).as_str()) {
             Some(used) if used.digest == key.digest => {
                 IdempotencyKeyLookupResult::Same(used.job.clone())
@@ -75,7 +75,7 @@ impl UsedRequestIdTable {
     pub fn insert(
         &mut self,
         user: &str,
-        key: &IdempotencyKeyAndDigest,
+        key: &JobIdempotencyKey,
         job: String,
         clock_us: u64,
         wall: Time,
@@ -146,8 +146,8 @@ fn uuid_v7_timestamp_ms(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    fn key(text: &str, digest: &str) -> IdempotencyKeyAndDigest {
-        IdempotencyKeyAndDigest { key: text.into(), digest: digest.into() }
+    fn key(text: &str, digest: &str) -> JobIdempotencyKey {
+        JobIdempotencyKey { key: text.into(), digest: digest.into() }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A declaration is static, and the raft state machine never reads it. Values that depend on it are
 //! computed at submission and stored in the log entry.
 
-use crate::device_action::JobPermitScope;
+use crate::device_action::PermitsCoveringJob;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;
@@ -225,7 +225,7 @@ pub enum JobExecutionMode {
 
 /// The calling user and the time of the call.
 #[derive(Clone, Copy, Debug)]
-pub struct CallingUserAndTime<'a> {
+pub struct JobCaller<'a> {
     pub user: &'a str,
     /// The current time, for checking permit expiry. State's own clocks do not advance while the
     /// cluster is idle.
@@ -274,15 +274,15 @@ pub struct JobDeclaration {
     /// Validates the parameters against the replicated state, for example to reject an unknown
     /// name. The check runs after authorization, and is skipped for a retried `request_id`. The
     /// state may change before the job runs.
-    pub state_check: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<(), RpcError>,
+    pub state_check: fn(&State, JobCaller<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
-    pub scope: Option<fn(&State, CallingUserAndTime<'_>, &Params) -> JobPermitScope>,
+    pub scope: Option<fn(&State, JobCaller<'_>, &Params) -> PermitsCoveringJob>,
     /// Whether the function of a job of kind `act` previews its work in a dry run. Otherwise a dry
     /// run does not call the function, and shows only the targets.
     pub has_preview: bool,
     /// Resolves what a job of kind `act` would act on.
-    pub targets: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<JobTargets, RpcError>,
+    pub targets: fn(&State, JobCaller<'_>, &Params) -> Result<JobTargets, RpcError>,
     /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
     /// The plug-in that declares the job.

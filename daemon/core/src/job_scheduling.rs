@@ -10,7 +10,7 @@ pub const SCANNED_MAX: usize = 1_000;
 
 /// The jobs that the scheduler must start, run or commit, derived from the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DueJobs {
+pub struct JobSchedulerWorkList {
     /// Waiting jobs that may be scheduled, in order.
     pub schedule: Vec<u64>,
     /// Jobs in stage `scheduled` or `executed`, whose job function must be running.
@@ -28,15 +28,15 @@ impl State {
     }
 
     /// Returns the jobs that the scheduler must start, run or commit now.
-    pub fn due_jobs(&self) -> DueJobs {
-        let mut due = DueJobs {
+    pub fn due_jobs(&self) -> JobSchedulerWorkList {
+        let mut due = JobSchedulerWorkList {
             run: self.running.iter().copied().collect(),
             commit: self
                 .uncommitted
                 .iter()
                 .map(|sequence| (*sequence, self.jobs[sequence].change_index.unwrap_or(0)))
                 .collect(),
-            ..DueJobs::default()
+            ..JobSchedulerWorkList::default()
         };
         let mut before = HeldJobLockTable::new();
         for sequence in self.waiting.iter().take(SCANNED_MAX) {

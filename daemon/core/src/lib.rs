@@ -9,6 +9,7 @@
 //! catalogue. Time, ids and random values arrive inside entries. The crate's `clippy.toml` enforces
 //! this. Apply panics on a broken invariant, so that the node stops rather than diverges.
 
+pub mod access_permits;
 pub mod api_tokens;
 pub mod apply;
 pub mod apply_effects;
@@ -25,7 +26,6 @@ pub mod credential_expiry;
 pub mod database_failover;
 pub mod deferred_jobs;
 pub mod device_action;
-pub mod device_permit;
 pub mod feature_level;
 pub mod feed_cursor;
 pub mod file_digest;
@@ -35,12 +35,12 @@ pub mod general_settings;
 pub mod idempotency_keys;
 pub mod initial_state;
 pub mod job_call_validation;
-pub mod job_change_control;
 pub mod job_declaration;
 pub mod job_scheduling;
+pub mod job_submission_options;
 pub mod live_job;
 pub mod membership;
-pub mod node_observation;
+pub mod node_audit_events;
 pub mod path_lock;
 pub mod plugins;
 pub mod public_url;

@@ -1,10 +1,10 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
-use crate::device_action::DeviceCommandStopAndPermitFlags;
-use crate::job_change_control::JobChangeControlOptions;
+use crate::device_action::DeviceCommandExecutionFlags;
+use crate::job_submission_options::JobChangeControlOptions;
 use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{JobSubmission, RequiredJobRights};
-use crate::saved_plans::PlanToApply;
+use crate::saved_plans::SavedPlanRef;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -76,8 +76,8 @@ pub struct JobNodeCommand {
     /// Whether the command's node was removed before the result was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    #[serde(default, skip_serializing_if = "DeviceCommandStopAndPermitFlags::is_default")]
-    pub terms: DeviceCommandStopAndPermitFlags,
+    #[serde(default, skip_serializing_if = "DeviceCommandExecutionFlags::is_default")]
+    pub terms: DeviceCommandExecutionFlags,
     /// The result that the program wrote for the job, encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_result: Option<String>,
@@ -203,7 +203,7 @@ impl Job {
         self.record_mut().result.result_plan.get_or_insert_default()[key] = value;
     }
 
-    pub fn plan_to_apply(&self) -> Option<&PlanToApply> {
+    pub fn plan_to_apply(&self) -> Option<&SavedPlanRef> {
         self.controls.as_ref()?.plan.as_ref()
     }
 

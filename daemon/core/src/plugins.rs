@@ -32,7 +32,7 @@ pub struct InstalledPlugin {
 
 /// The version of a plug-in for which a call was admitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PluginNameVersionDigest {
+pub struct PluginVersionRef {
     pub name: String,
     pub version: String,
     pub sha256: FileDigest,
@@ -41,7 +41,7 @@ pub struct PluginNameVersionDigest {
 /// One job of one version of a plug-in.
 #[derive(Debug)]
 pub struct InstalledPluginJob {
-    pub plugin: PluginNameVersionDigest,
+    pub plugin: PluginVersionRef,
     pub archive_bytes: u64,
     pub name: String,
     pub spec: PluginJob,
@@ -160,7 +160,7 @@ mod tests {
         let spec = json!({"kind": "act", "summary": "s", "locks": ["site/{site}/{page}"],
             "run": ["put", "{site}", "--page={page}", "{print}"],
             "params": [{"name": "site"}, {"name": "page", "type": "int"}]});
-        let plugin = PluginNameVersionDigest {
+        let plugin = PluginVersionRef {
             name: "wiki".into(),
             version: "1".into(),
             sha256: FileDigest::of(b""),

@@ -9,12 +9,12 @@
 //! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
 //! defaults, and entries stay readable.
 
+use crate::access_permits::Permit;
 use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceCommandStopAndPermitFlags, JobPermitScope};
-use crate::device_permit::Permit;
+use crate::device_action::{DeviceCommandExecutionFlags, PermitsCoveringJob};
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
-use crate::node_observation::AuditObservationBatch;
+use crate::node_audit_events::NodeAuditEventBatch;
 use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -64,7 +64,7 @@ pub struct RequiredJobRights {
     pub everyone: bool,
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Box<JobPermitScope>>,
+    pub scope: Option<Box<PermitsCoveringJob>>,
     /// For a job on a file bucket: the bucket whose write account (the login `w`) may also run the
     /// job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ pub struct RequiredJobRights {
 
 /// An idempotency key and the digest of the call that used it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IdempotencyKeyAndDigest {
+pub struct JobIdempotencyKey {
     /// The caller's key.
     pub key: String,
     /// Keyed digest of job name, parameters and `dry_run`, hex.
@@ -108,7 +108,7 @@ pub struct JobSubmission {
     pub request: Arc<RequestFacts>,
     /// The idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request_key: Option<IdempotencyKeyAndDigest>,
+    pub request_key: Option<JobIdempotencyKey>,
     pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds while it runs.
     pub locks: Arc<[JobPathLock]>,
@@ -125,7 +125,7 @@ pub struct JobSubmission {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::JobStartWindow>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Arc<crate::job_change_control::JobChangeControlOptions>>,
+    pub controls: Option<Arc<crate::job_submission_options::JobChangeControlOptions>>,
 }
 
 /// A configuration path that a job function read, recorded to detect conflicting changes.
@@ -209,7 +209,7 @@ pub enum PlannedStateWrite {
 /// The inputs needed to derive a secret in a job's output again, so that the secret itself is not
 /// stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DerivedSecretRef {
+pub struct JobOutputSecretRef {
     /// The key in the job's output object that holds the secret.
     pub field: String,
     pub purpose: String,
@@ -223,7 +223,7 @@ pub struct DerivedSecretRef {
     pub form: Option<String>,
 }
 
-impl DerivedSecretRef {
+impl JobOutputSecretRef {
     /// The value that the caller sees in the output, given the derived secret.
     pub fn render_secret(&self, secret: &str) -> String {
         self.form.as_ref().map_or_else(|| secret.to_owned(), |form| form.replace("{}", secret))
@@ -232,7 +232,7 @@ impl DerivedSecretRef {
 
 /// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JobReadsWritesAndOutput {
+pub struct JobFunctionResult {
     /// The revision on which the plan is based.
     pub base_revision: u64,
     /// Every path that the job function read.
@@ -254,7 +254,7 @@ pub struct JobReadsWritesAndOutput {
     pub dry_run: Option<Value>,
     /// References to the derived secrets in the job's output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub derived: Vec<DerivedSecretRef>,
+    pub derived: Vec<JobOutputSecretRef>,
     /// A membership change. If set, the proposal is stored as the context of a raft conf change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberChange>,
@@ -264,14 +264,14 @@ pub struct JobReadsWritesAndOutput {
     pub open: Vec<String>,
 }
 
-impl JobReadsWritesAndOutput {
+impl JobFunctionResult {
     /// Creates the result of a job that did not succeed and changes nothing.
     pub fn unsuccessful(
         base_revision: u64,
         outcome: Outcome,
         error: impl Into<String>,
-    ) -> JobReadsWritesAndOutput {
-        JobReadsWritesAndOutput {
+    ) -> JobFunctionResult {
+        JobFunctionResult {
             base_revision,
             reads: Vec::new(),
             writes: Vec::new(),
@@ -291,14 +291,14 @@ impl JobReadsWritesAndOutput {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SingleEntryJobProposal {
     pub submission: JobSubmission,
-    pub plan: JobReadsWritesAndOutput,
+    pub plan: JobFunctionResult,
     /// When each stage was reached.
     pub times: Stages,
 }
 
 /// The intent to run a command. It is durable before the command can have any external effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommandRunIntent {
+pub struct NodeCommandIntentProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The command's key, unique within the job.
@@ -313,8 +313,8 @@ pub struct CommandRunIntent {
     pub deadline_us: u64,
     /// The time at which the master proposed to run the command.
     pub time: Time,
-    #[serde(default, skip_serializing_if = "DeviceCommandStopAndPermitFlags::is_default")]
-    pub terms: DeviceCommandStopAndPermitFlags,
+    #[serde(default, skip_serializing_if = "DeviceCommandExecutionFlags::is_default")]
+    pub terms: DeviceCommandExecutionFlags,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -335,7 +335,7 @@ pub struct CommandEnded {
 pub struct FinishJobProposal {
     /// The job's sequence number.
     pub job: u64,
-    pub plan: JobReadsWritesAndOutput,
+    pub plan: JobFunctionResult,
     /// The time at which the job function started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
@@ -393,7 +393,7 @@ bodies! {
     /// The scheduler either acquires a waiting job's locks or declines the job.
     Schedule(StartWaitingJobProposal) = 3,
     /// A command is about to be started.
-    Intent(CommandRunIntent) = 4,
+    Intent(NodeCommandIntentProposal) = 4,
     /// A command ended.
     CommandEnded(Box<CommandEnded>) = 5,
     /// A job with `JobExecutionMode::Long` finished.
@@ -417,19 +417,19 @@ bodies! {
     /// Replaces an entry that could not be applied. An operator skipped it on all members.
     Skipped(SkippedRaftEntryPlaceholder) = 15,
     /// The cluster rises to a feature level that every member supports.
-    Raise(RaiseFeatureLevel) = 16,
+    Raise(RaiseFeatureLevelProposal) = 16,
     /// A step of the rotation of the cluster key.
     Key(ClusterKeyRotationStep) = 17,
     /// A node reports a suspect wall clock or a manual edit of `config/cluster.yaml`.
     Notice(NodeClockOrConfigEditNotice) = 18,
     /// A batch of logins and events that a node observed.
-    Told(AuditObservationBatch) = 19,
+    Told(NodeAuditEventBatch) = 19,
     /// A request to a device has expired.
     Expire(ExpireDeviceRequestProposal) = 20,
     /// A running job acquires an additional lock, if the lock is free.
-    Acquire(MidJobLockProposal) = 21,
+    Acquire(AcquireJobLockProposal) = 21,
     /// A deferred job is due.
-    Enqueue(crate::deferred_jobs::EnqueueDeferredJob) = 22,
+    Enqueue(crate::deferred_jobs::EnqueueDeferredJobProposal) = 22,
     /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
     /// A step in the failover of a database.
@@ -452,7 +452,7 @@ pub struct ExpireDeviceRequestProposal {
 
 /// A lock that a job needs only for its last steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MidJobLockProposal {
+pub struct AcquireJobLockProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The lock, which the job holds until it ends.
@@ -542,7 +542,7 @@ pub const RAISE: u16 = 16;
 
 /// A new feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaiseFeatureLevel {
+pub struct RaiseFeatureLevelProposal {
     /// The new level. Apply checks that every member supports it.
     pub level: u32,
 }
@@ -626,7 +626,8 @@ impl Proposal {
         let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
         let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
         is_raise.then(|| {
-            decode_json_body::<RaiseFeatureLevel>(body).map_or(u32::MAX, |raise| raise.level)
+            decode_json_body::<RaiseFeatureLevelProposal>(body)
+                .map_or(u32::MAX, |raise| raise.level)
         })
     }
 

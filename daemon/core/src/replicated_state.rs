@@ -3,11 +3,11 @@
 //! State is changed by [`State::apply`](crate::apply) only. Its large maps share structure, so
 //! cloning it is a handful of pointer copies: readers, planners and snapshots each hold a clone.
 
+use crate::access_permits::IssuedAccessPermits;
 use crate::bucket_files;
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::{ConfigTree, Hash};
 use crate::credential_expiry::ClusterAndWallTime;
-use crate::device_permit::IssuedAccessPermits;
 use crate::idempotency_keys::UsedRequestIdTable;
 use crate::live_job::Job;
 use crate::path_lock::{HeldJobLockTable, JobPathLock};
@@ -209,7 +209,7 @@ pub struct State {
     pub clocks: OrdMap<u32, crate::clock_and_edit_notices::NodeClockSkewStatus>,
     /// For each node, the position of the last applied observation (login or event) from that node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub told: OrdMap<u32, crate::node_observation::AuditSpoolCursor>,
+    pub told: OrdMap<u32, crate::node_audit_events::AuditSpoolCursor>,
     /// Tokens with which nodes may join, by id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub join_tokens: OrdMap<Arc<str>, crate::membership::JoinToken>,
@@ -254,7 +254,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub schedule_cursors: crate::schedules::ScheduleCursors,
+    pub schedule_cursors: crate::schedules::CronScheduleCursors,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub files: bucket_files::BucketFiles,
     /// The jobs whose stage is `scheduled` or `executed`.
@@ -273,7 +273,7 @@ pub struct State {
     pub requests: UsedRequestIdTable,
     /// The derivable secrets in each job's output, with the cluster time until which they may be
     /// derived again. Keyed by job sequence number.
-    pub derived: OrdMap<u64, (u64, Vec<crate::raft_proposal::DerivedSecretRef>)>,
+    pub derived: OrdMap<u64, (u64, Vec<crate::raft_proposal::JobOutputSecretRef>)>,
     pub chain: HistoryChainEnds,
     /// Checkpoints for the retention of read-job records, keyed by the index of the newest record
     /// when each was taken. Checkpoints below `chain.reads_below` are removed.

@@ -41,36 +41,36 @@ pub struct SavedDryRunPlan {
 
 /// The plan that a submission applies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanToApply {
+pub struct SavedPlanRef {
     pub id: String,
-    pub expected: PlanFingerprint,
+    pub expected: DryRunPlanFingerprint,
 }
 
 /// A digest for each changed path or target, so that a comparison can name what differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanFingerprint(BTreeMap<String, String>);
+pub struct DryRunPlanFingerprint(BTreeMap<String, String>);
 
-impl PlanFingerprint {
-    pub fn from_config_diff(changes: &[Change]) -> PlanFingerprint {
+impl DryRunPlanFingerprint {
+    pub fn from_config_diff(changes: &[Change]) -> DryRunPlanFingerprint {
         let entry = |change: &Change| {
             let at = ConfigPath::from_unchecked(&change.path);
             let value = change.value.as_ref().map(|value| without_generated_values(&at, value));
             let digest = canonical::digest(&json!([change.op, change.old, value]));
             (change.path.clone(), canonical::hex(&digest[..16]))
         };
-        PlanFingerprint(changes.iter().map(entry).collect())
+        DryRunPlanFingerprint(changes.iter().map(entry).collect())
     }
 
-    pub fn from_job_targets(targets: &JobTargets) -> PlanFingerprint {
+    pub fn from_job_targets(targets: &JobTargets) -> DryRunPlanFingerprint {
         let nodes = targets.nodes.iter().map(|node| format!("node {node}"));
         let devices = targets.devices.iter().map(|device| format!("device {device}"));
         let names = nodes.chain(devices).map(|name| (name, String::new()));
         let uses = targets.uses.iter().map(|(path, revision)| (path.clone(), revision.to_string()));
-        PlanFingerprint(names.chain(uses).collect())
+        DryRunPlanFingerprint(names.chain(uses).collect())
     }
 
     /// The fingerprint of a dry run's record. `None` if the record is no saved plan.
-    pub fn from_dry_run_record(record: &JobRecord) -> Option<PlanFingerprint> {
+    pub fn from_dry_run_record(record: &JobRecord) -> Option<DryRunPlanFingerprint> {
         let plan = record.result.result_plan.as_ref().filter(|plan| plan["plan"] == *record.job)?;
         match plan.get("targets") {
             Some(targets) => Some(Self::from_job_targets(&JobTargets::deserialize(targets).ok()?)),
@@ -102,12 +102,12 @@ pub fn is_redacted_secret(value: &Value) -> bool {
     text.is_some_and(|text| text == "withheld" || text.starts_with("sha256:"))
 }
 
-impl PlanToApply {
+impl SavedPlanRef {
     /// Checks that the job would do what the plan showed.
     ///
     /// # Errors
     /// The message for the outcome `conflict`, which names the first path or target that differs.
-    pub fn check_unchanged(&self, current: &PlanFingerprint) -> Result<(), String> {
+    pub fn check_unchanged(&self, current: &DryRunPlanFingerprint) -> Result<(), String> {
         let expected = &self.expected.0;
         let current = &current.0;
         let differs = |name: &&String| expected.get(*name) != current.get(*name);
@@ -147,7 +147,7 @@ impl State {
         submission: &JobSubmission,
     ) -> Result<(), RpcError> {
         let Some(controls) = &submission.controls else { return Ok(()) };
-        let Some(PlanToApply { id, .. }) = &controls.plan else { return Ok(()) };
+        let Some(SavedPlanRef { id, .. }) = &controls.plan else { return Ok(()) };
         let saved = parse_job_id(id).and_then(|(_, sequence)| self.plans.get(&sequence));
         let saved =
             saved.filter(|plan| plan.user == submission.user && self.is_saved_plan_unexpired(plan));

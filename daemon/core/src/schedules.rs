@@ -22,10 +22,10 @@ pub const REASON_PREFIX: &str = "schedule ";
 const CLOCK_CORRECTION_US: i64 = 3 * 3_600 * 1_000_000;
 
 /// The cursors by the names of their schedules.
-pub type ScheduleCursors = OrdMap<Arc<str>, ScheduleCursor>;
+pub type CronScheduleCursors = OrdMap<Arc<str>, CronScheduleCursor>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScheduleCursor {
+pub struct CronScheduleCursor {
     /// The time up to which the schedule has been processed. Only a later due time starts a job.
     pub after: Time,
     pub last: Option<LastScheduledRun>,
@@ -45,7 +45,7 @@ pub struct LastScheduledRun {
 
 /// Identifies the schedule and the due time for which the master submits a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScheduledRun {
+pub struct CronRunTrigger {
     pub schedule: Arc<str>,
     /// The revision of the schedule's entry that the master read.
     pub revision: u64,
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Whether the schedule's entry and cursor are unchanged since the master submitted this run.
-    pub(crate) fn is_scheduled_run_current(&self, run: &ScheduledRun) -> bool {
+    pub(crate) fn is_scheduled_run_current(&self, run: &CronRunTrigger) -> bool {
         let entry = self.config.get_by_segments(&[SECTION, &run.schedule]);
         let cursor = self.schedule_cursors.get(&run.schedule);
         entry.is_some_and(|entry| entry.revision() == run.revision)
@@ -92,7 +92,7 @@ impl State {
     /// Returns the reason for declining the job. The cursor advances in that case too.
     pub(crate) fn advance_schedule_cursor(
         &mut self,
-        run: &ScheduledRun,
+        run: &CronRunTrigger,
         job: &Arc<str>,
     ) -> Result<(), String> {
         let mut cursor = self.schedule_cursors.get(&run.schedule).cloned().unwrap_or_default();
@@ -137,7 +137,7 @@ impl State {
             // not see the former owner's jobs.
             let same_owner =
                 old.is_some_and(|old| old.string_field("user") == new.string_field("user"));
-            let cursor = ScheduleCursor {
+            let cursor = CronScheduleCursor {
                 after: previous.after.max(self.wall),
                 last: previous.last.filter(|_| same_owner),
                 last_started: previous.last_started,
@@ -149,9 +149,9 @@ impl State {
 
     pub(crate) fn rewind_future_schedule_cursors(&mut self) {
         let now = self.wall;
-        let rewind = |(name, cursor): (Arc<str>, ScheduleCursor)| {
+        let rewind = |(name, cursor): (Arc<str>, CronScheduleCursor)| {
             let after = if was_clock_set_back(cursor.after, now) { now } else { cursor.after };
-            (name, ScheduleCursor { after, ..cursor })
+            (name, CronScheduleCursor { after, ..cursor })
         };
         self.schedule_cursors = self.schedule_cursors.clone().into_iter().map(rewind).collect();
     }

@@ -46,11 +46,11 @@ pub struct UnconfirmedChange {
     /// Whether a wall clock was suspected to be wrong when the change was made. If so, `confirm_by`
     /// is only for display, and `deadline_us` alone triggers the revert.
     pub is_clock_suspect: bool,
-    pub paths: Vec<CommitConfirmedPathUndoEntry>,
+    pub paths: Vec<UnconfirmedChangeUndoEntry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommitConfirmedPathUndoEntry {
+pub struct UnconfirmedChangeUndoEntry {
     pub path: String,
     pub old: ConfigValueBeforeChange,
     /// The hash of what the change wrote. `None` if it removed the path.
@@ -79,7 +79,7 @@ impl UnconfirmedChange {
     }
 
     pub(crate) fn old_values_contain_secrets(&self) -> bool {
-        let has_secret = |path: &CommitConfirmedPathUndoEntry| match &path.old {
+        let has_secret = |path: &UnconfirmedChangeUndoEntry| match &path.old {
             ConfigValueBeforeChange::Sealed(value) => contains_secret_marker(value),
             ConfigValueBeforeChange::Absent => false,
         };
@@ -195,7 +195,7 @@ impl State {
         };
         let path = |at: ConfigPath| {
             let old = self.config.get(&at).map(|node| node.to_sealed_value());
-            CommitConfirmedPathUndoEntry {
+            UnconfirmedChangeUndoEntry {
                 path: at.as_str().to_owned(),
                 old: old.map_or(ConfigValueBeforeChange::Absent, ConfigValueBeforeChange::Sealed),
                 written: config.get(&at).map(|node| node.hash()),

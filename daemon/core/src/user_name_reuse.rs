@@ -50,14 +50,14 @@ pub fn account_creation_revision(config: &ConfigTree, user: &str) -> Option<u64>
 /// The user names whose account is deleted or created by a change. A name whose account is swapped
 /// is in both lists.
 #[derive(Debug, Default)]
-pub(crate) struct CreatedAndDeletedUsers {
+pub(crate) struct UserAccountDiff {
     pub ended: Vec<Arc<str>>,
     pub begun: Vec<Arc<str>>,
 }
 
-impl CreatedAndDeletedUsers {
-    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> CreatedAndDeletedUsers {
-        let mut changes = CreatedAndDeletedUsers::default();
+impl UserAccountDiff {
+    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> UserAccountDiff {
+        let mut changes = UserAccountDiff::default();
         let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let Some((old, new)) = old.zip(new) else { return changes };
@@ -86,7 +86,7 @@ impl State {
     /// jobs of deleted accounts.
     pub(crate) fn apply_account_changes(
         &mut self,
-        CreatedAndDeletedUsers { ended, begun }: &CreatedAndDeletedUsers,
+        UserAccountDiff { ended, begun }: &UserAccountDiff,
     ) {
         for user in ended {
             self.first_jobs.remove(user);
@@ -109,7 +109,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device_permit::Permit;
+    use crate::access_permits::Permit;
     use crate::feature_level;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;

@@ -1,10 +1,10 @@
 //! The protocol between the daemon and the agent process that supervises one PostgreSQL instance.
 //! Each message is one line of JSON. Fields may only be added.
 
-use crate::backup_requests::BackupRepositoryConnection;
+use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
 use crate::database_config::ResolvedDatabase;
-use crate::volume_node_requests::DatabaseNodeSettings;
-use crate::wal_archive::WalArchiverStatus;
+use crate::database_node_requests::DatabaseNodeSettings;
+use crate::wal_archive_state::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The configuration sections `volumes` and `databases`, which hold what users chose.
 
 use crate::size_units::parse_size;
-use crate::wal_archive::WalArchiveConfig;
+use crate::wal_archive_state::WalArchiveConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -23,14 +23,14 @@ pub enum DatabaseRunState {
 
 /// A database together with the master's knowledge of its instances.
 #[derive(Clone, Debug)]
-pub struct DatabaseWithInstanceStatuses {
+pub struct DatabaseHealthView {
     pub database: ResolvedDatabase,
     pub instances: ObservedPostgresInstances,
     /// The reserve and suspended nodes that run no instance.
     pub spares: ObservedPostgresInstances,
 }
 
-impl DatabaseWithInstanceStatuses {
+impl DatabaseHealthView {
     fn observed_instance(&self, node: u32) -> Option<&ObservedPostgresInstance> {
         self.instances.get(&node).or(self.spares.get(&node))
     }

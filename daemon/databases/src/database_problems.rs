@@ -2,12 +2,12 @@
 
 use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceStatus};
 use crate::agent_rules::FREE_BYTES_MIN;
-use crate::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use crate::database_health::{DatabaseHealthView, DatabaseRunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum};
 
-impl DatabaseWithInstanceStatuses {
+impl DatabaseHealthView {
     /// Describes the condition of the instance on each of these nodes for an error message, such as
     /// `n11 is offline`.
     pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {

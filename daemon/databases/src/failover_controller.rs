@@ -9,7 +9,7 @@ use crate::agent_protocol::{
     PostgresInstanceStatus,
 };
 use crate::database_config::ResolvedDatabase;
-use crate::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use crate::database_health::{DatabaseHealthView, DatabaseRunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
@@ -82,11 +82,7 @@ impl DatabaseFailoverController {
 
     /// An active node that a reserve should replace, because it has been offline for too long. Call
     /// this after [`Self::next_step`], which keeps the timers.
-    pub fn offline_node_to_replace(
-        &self,
-        health: &DatabaseWithInstanceStatuses,
-        now_ms: u64,
-    ) -> Option<u32> {
+    pub fn offline_node_to_replace(&self, health: &DatabaseHealthView, now_ms: u64) -> Option<u32> {
         let config = &health.database.config;
         // Only a primary that takes writes proves that the offline node's data is not needed.
         let is_running = health.run_state() == DatabaseRunState::Running;

@@ -10,13 +10,13 @@
 pub mod agent_protocol;
 pub mod agent_rules;
 pub mod backup_catalog;
-pub mod backup_requests;
+pub mod backup_upgrade_node_requests;
 pub mod database_config;
 pub mod database_health;
+pub mod database_node_requests;
 pub mod database_problems;
 pub mod failover_controller;
-pub mod node_list_changes;
+pub mod node_suspension_and_reserves;
 pub mod server_parameters;
 pub mod size_units;
-pub mod volume_node_requests;
-pub mod wal_archive;
+pub mod wal_archive_state;

@@ -7,7 +7,7 @@ use serde_json::Value;
 const TEXT_CHARS_MAX: usize = 500;
 
 /// The result of a check: a value, null if the check does not apply, or a failure.
-pub type DeviceCheckResult = Result<Value, DeviceHealthCheckReadFailure>;
+pub type DeviceCheckResult = Result<Value, DeviceCheckFailure>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -31,7 +31,7 @@ pub enum DeviceCheckFailureKind {
 
 /// The reason why a check produced no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceHealthCheckReadFailure {
+pub struct DeviceCheckFailure {
     pub fault: DeviceCheckFailureKind,
     /// One line for the operator.
     pub why: String,
@@ -50,8 +50,8 @@ impl DeviceCheckFailureKind {
     }
 
     /// Creates a failure of this kind with an explanation.
-    pub fn into_failure(self, why: impl AsRef<str>) -> DeviceHealthCheckReadFailure {
-        DeviceHealthCheckReadFailure { fault: self, why: sanitize_line(why.as_ref()) }
+    pub fn into_failure(self, why: impl AsRef<str>) -> DeviceCheckFailure {
+        DeviceCheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
     }
 }
 
@@ -61,14 +61,14 @@ pub const DENIED: &str = "the BMC denied the login";
 /// retried after only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
-impl DeviceHealthCheckReadFailure {
+impl DeviceCheckFailure {
     /// Whether a BMC denied the login.
     pub fn is_login_denied(&self) -> bool {
         self.why.starts_with(DENIED)
     }
 }
 
-impl std::fmt::Display for DeviceHealthCheckReadFailure {
+impl std::fmt::Display for DeviceCheckFailure {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}: {}", self.fault.as_str(), self.why)
     }

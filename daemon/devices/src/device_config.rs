@@ -2,9 +2,9 @@
 
 use crate::check_condition::DeviceCheckCondition;
 use crate::device_hold::DeviceHold;
-use crate::escalation_step::{self, RebootEscalationStep};
 use crate::network_address::{ValidatedNetworkAddress, is_valid_identifier};
 use crate::pdu::PduConfig;
+use crate::reboot_escalation_step::{self, RebootEscalationStep};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub struct DeviceConfigEntry {
     pub pins: DeviceTrustPins,
     pub profile: Option<String>,
     pub repin: Option<BmcKeyRepinPolicy>,
-    pub scheduler: Option<WorkloadManager>,
+    pub scheduler: Option<WorkloadManagerKind>,
     pub ssh: Option<DeviceSshConfig>,
     up_s: Option<u16>,
     pub via: Option<Value>,
@@ -57,7 +57,7 @@ pub enum BmcKeyRepinPolicy {
 /// The workload manager that schedules work on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum WorkloadManager {
+pub enum WorkloadManagerKind {
     /// Queried with `sinfo`.
     Slurm,
 }
@@ -204,7 +204,7 @@ pub struct BmcConnectionSettings {
 /// The SSH settings of a device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SshSettings {
+pub struct DeviceSshSettings {
     /// The login user. If unset, it comes from the credential or the site's SSH configuration.
     pub user: Option<String>,
     /// The name of the private key.
@@ -225,7 +225,7 @@ pub struct DeviceConnectionTarget {
     /// The device's address. Its port, if any, is the SSH port.
     pub address: ValidatedNetworkAddress,
     pub bmc: Option<BmcConnectionSettings>,
-    pub ssh: Option<SshSettings>,
+    pub ssh: Option<DeviceSshSettings>,
     /// The keys that are trusted.
     pub pins: DeviceTrustPins,
     /// The expected identity of the machine.
@@ -319,7 +319,7 @@ impl DeviceConfigEntry {
 
     /// The device's reboot escalation steps, or the default steps if none are configured.
     pub fn escalation_steps(&self) -> Vec<RebootEscalationStep> {
-        self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
+        self.ladder.clone().unwrap_or_else(|| reboot_escalation_step::DEFAULT_LADDER.into())
     }
 
     /// The selectors in `via`, which choose the nodes that can reach the device.
@@ -343,7 +343,7 @@ impl DeviceConfigEntry {
         let mut target = DeviceConnectionTarget {
             name: name.to_owned(),
             ssh: self.ssh.clone().map(
-                |DeviceSshConfig { user, credential, reboot, boot_id, .. }| SshSettings {
+                |DeviceSshConfig { user, credential, reboot, boot_id, .. }| DeviceSshSettings {
                     user,
                     credential,
                     reboot,

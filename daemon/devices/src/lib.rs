@@ -3,38 +3,38 @@
 //! The [`registry`] holds each device's [`device_config`], and [`device_selector`] and [`hostlist`]
 //! choose among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the
 //! process that talks to devices. The probe returns a [`check_result`] for each [`check_kind`].
-//! [`device_state`] and [`status_table`] evaluate these results, and an [`advice_rule`] recommends
+//! [`device_liveness`] and [`status_table`] evaluate these results, and an [`advice_rule`] recommends
 //! a device action.
 //!
 //! An [`action_request`] is one request that changes a device. `reboot_escalation` chooses the
-//! request from the [`machine_status`], and [`restart_detection`] detects whether the machine has
+//! request from the [`polled_machine_status`], and [`restart_detection`] detects whether the machine has
 //! restarted.
 //!
 //! This crate does no I/O. It runs on the request path, so it returns errors and never panics.
 
-pub mod action_request;
-pub mod advice_rule;
 pub mod check_condition;
 pub mod check_kind;
 pub mod check_result;
 pub mod device_config;
 pub mod device_hold;
+pub mod device_liveness;
 pub mod device_selector;
-pub mod device_state;
-pub mod escalation_step;
+pub mod device_status_report;
 pub mod firmware;
-pub mod machine_status;
 pub mod network_address;
 pub mod pdu;
 mod pdu_outlet_lookup;
+pub mod polled_machine_status;
+pub mod probe_action_request;
 pub mod probe_protocol;
 mod reboot_escalation;
+pub mod reboot_escalation_step;
 pub mod registry;
 mod registry_validation;
+pub mod remediation_advice;
 pub mod restart_detection;
 pub mod site_program;
 pub mod slurm_node_state;
-pub mod status_table;
 pub mod vcenter;
 
 pub use tiebeam_inventory::{self as inventory, hostlist};

@@ -46,7 +46,7 @@ enum PduKind {
 
 /// An SNMP object and its values for on and off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnmpOutletOidAndValues {
+pub struct PduOutletSnmpObject {
     /// The object's OID.
     pub oid: Vec<u64>,
     /// The SNMP value that means on.
@@ -67,8 +67,8 @@ pub struct ResolvedPduOutlet {
     pub address: ValidatedNetworkAddress,
     /// The name of the credential that holds the SNMP write community.
     pub credential: String,
-    pub control: SnmpOutletOidAndValues,
-    pub status: SnmpOutletOidAndValues,
+    pub control: PduOutletSnmpObject,
+    pub status: PduOutletSnmpObject,
 }
 
 impl PduConfig {
@@ -76,13 +76,13 @@ impl PduConfig {
     pub(crate) fn outlet_snmp_objects(
         &self,
         outlet: &str,
-    ) -> Option<(SnmpOutletOidAndValues, SnmpOutletOidAndValues)> {
+    ) -> Option<(PduOutletSnmpObject, PduOutletSnmpObject)> {
         let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
             numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<Vec<_>>>()
         };
         let switch = |column: &str, on, off| {
-            Some(SnmpOutletOidAndValues { oid: object(column)?, on, off, off_oid: None })
+            Some(PduOutletSnmpObject { oid: object(column)?, on, off, off_oid: None })
         };
         match self.kind? {
             PduKind::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),

@@ -4,9 +4,9 @@
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
 use crate::check_kind::DeviceCheckKind;
-use crate::check_result::{DeviceCheckResult, DeviceHealthCheckReadFailure};
+use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
 use crate::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
-use crate::device_state::DeviceState;
+use crate::device_liveness::DeviceLivenessState;
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterHost;
@@ -113,7 +113,7 @@ pub struct SiteProgramExecPermission {
 /// [`DevicePollResult`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ProbeProcessPollRequest {
+pub struct ProbeRequestEnvelope {
     /// The request's id, which matches a response to it.
     pub number: u64,
     /// The device poll to perform, with its secrets decrypted.
@@ -123,8 +123,7 @@ pub struct ProbeProcessPollRequest {
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type DevicePollResult =
-    Result<BTreeMap<String, DeviceCheckReport>, DeviceHealthCheckReadFailure>;
+pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -134,12 +133,12 @@ pub struct DeviceCheckReport {
     /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
-    pub state: Option<DeviceState>,
+    pub state: Option<DeviceLivenessState>,
     /// The public keys that the device presented.
     pub pins: DeviceTrustPins,
     /// The device's machine as its BMC describes it. A discovery scan lists every machine that the
     /// BMC manages.
-    pub systems: Vec<BmcSystem>,
+    pub systems: Vec<BmcComputerSystem>,
     /// The credential that a discovered BMC accepted.
     pub credential: Option<String>,
     /// The IP addresses of the device.
@@ -156,17 +155,17 @@ impl DeviceCheckReport {
     /// The report for a device that no node could poll. Every check has the same failure.
     pub fn with_all_checks_failed(
         checks: &[DeviceCheckKind],
-        failure: &DeviceHealthCheckReadFailure,
+        failure: &DeviceCheckFailure,
     ) -> DeviceCheckReport {
         DeviceCheckReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
-            state: checks.contains(&DeviceCheckKind::State).then_some(DeviceState::Unknown),
+            state: checks.contains(&DeviceCheckKind::State).then_some(DeviceLivenessState::Unknown),
             ..DeviceCheckReport::default()
         }
     }
 
     /// The failures of checks that gave no value.
-    pub fn failures(&self) -> impl Iterator<Item = &DeviceHealthCheckReadFailure> {
+    pub fn failures(&self) -> impl Iterator<Item = &DeviceCheckFailure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
 
@@ -179,7 +178,7 @@ impl DeviceCheckReport {
 /// A computer as its BMC describes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BmcSystem {
+pub struct BmcComputerSystem {
     /// The system's Redfish id. `None` for the enclosure of a controller that has no systems.
     pub system: Option<String>,
     #[serde(flatten)]

@@ -1,10 +1,10 @@
 //! Restart escalation: maps each step, from gentle to hard, to a request that the machine supports.
 
-use crate::action_request::{DeviceActionRequest, PowerRequest};
 use crate::device_config::Device;
-use crate::escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
-use crate::machine_status::MachinePowerAndBootStatus;
 use crate::pdu::ResolvedPduOutlet;
+use crate::polled_machine_status::MachinePowerAndBootStatus;
+use crate::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use crate::reboot_escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
 use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl RebootEscalationStep {
                     "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
                         Ok(cycle(Vec::new()))
                     }
-                    "on" => Ok(DeviceActionRequest::Power(PowerRequest::Reset)),
+                    "on" => Ok(DeviceActionRequest::Power(BmcPowerAction::Reset)),
                     power => Err(format!("the power is {power}")),
                 }
             }

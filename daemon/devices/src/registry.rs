@@ -5,7 +5,7 @@
 
 use crate::check_kind::{self, DeviceCheckKind};
 use crate::device_config::{Device, DeviceConfigEntry, deserialize_fields};
-use crate::firmware::image_store_protocol::DirectoryOrS3Volume;
+use crate::firmware::image_store_protocol::RemoteVolumeConfig;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterSettings;
@@ -40,7 +40,7 @@ pub struct DeviceRegistry {
     /// The vCenters that a device's `host` field may refer to.
     pub vcenters: BTreeMap<String, VcenterSettings>,
     /// The remote volumes. They are included because they also refer to credentials.
-    pub volumes: BTreeMap<String, DirectoryOrS3Volume>,
+    pub volumes: BTreeMap<String, RemoteVolumeConfig>,
 }
 
 /// Looks up the entry `name`.

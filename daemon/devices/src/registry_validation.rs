@@ -1,13 +1,13 @@
 //! Validates the rules that span several entries of the device registry.
 
-use crate::advice_rule::DeviceStatusRemediationRule;
 use crate::check_kind::DeviceCheckKind;
 use crate::device_config::{
     BmcProtocol, Device, DeviceConfigEntry, OWN_FIELDS, check_name, deserialize_fields,
 };
-use crate::escalation_step::RebootEscalationStep;
 use crate::pdu::PduConfig;
+use crate::reboot_escalation_step::RebootEscalationStep;
 use crate::registry::{DeviceRegistry, find_entry};
+use crate::remediation_advice::DeviceStatusRemediationRule;
 use crate::site_program::SiteDefinedDeviceProgram;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Detects a restart from polls alone: the machine was down, and then up again.
 
 use crate::device_config::Device;
-use crate::machine_status::MachinePowerAndBootStatus;
+use crate::polled_machine_status::MachinePowerAndBootStatus;
 use serde::{Deserialize, Serialize};
 
 /// The number of consecutive unanswered polls after which the machine counts as down.

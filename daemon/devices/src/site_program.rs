@@ -14,7 +14,7 @@ const DETAILS_MAX: usize = 32;
 pub struct SiteDefinedDeviceProgram {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
-    pub on: SiteProgramRunsOn,
+    pub on: SiteProgramRunLocation,
     /// The format of the program's output.
     pub reads: SiteProgramOutputFormat,
     /// The timeout in seconds.
@@ -31,7 +31,7 @@ pub struct SiteDefinedDeviceProgram {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum SiteProgramRunsOn {
+pub enum SiteProgramRunLocation {
     /// On the node that polls the device.
     #[default]
     Member,
@@ -72,13 +72,13 @@ impl SiteDefinedDeviceProgram {
         let first = self.argv.first().map_or("", String::as_str);
         let (field, why) = if first.is_empty() || first.contains('{') {
             ("argv", "begin with the program, without a placeholder")
-        } else if self.on == SiteProgramRunsOn::Member && !first.starts_with('/') {
+        } else if self.on == SiteProgramRunLocation::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
         } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.effective_timeout_s()) {
             ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
         } else if self.rekeys && !self.acts {
             ("rekeys", "only a program with `acts: true` changes keys")
-        } else if self.on == SiteProgramRunsOn::Device && self.credential.is_some() {
+        } else if self.on == SiteProgramRunLocation::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {
             return Ok(());

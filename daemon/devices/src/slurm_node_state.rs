@@ -1,6 +1,6 @@
 //! Interprets Slurm's node states and reasons, as `sinfo -o %T` prints them.
 
-use crate::action_request::{DRAIN_REASON_PREFIX, NOT_RESPONDING};
+use crate::probe_action_request::{DRAIN_REASON_PREFIX, NOT_RESPONDING};
 
 /// The flags that may follow a state, such as `*` for a node that does not respond.
 const STATE_FLAGS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];

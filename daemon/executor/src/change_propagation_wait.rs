@@ -5,12 +5,12 @@ use crate::LocalLeadershipStatus;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
 use tiebeam_core::{State, general_settings};
 
-pub trait MemberProgressSource {
+pub trait MemberApplyProgressSource {
     /// The progress of the member with this raft id.
     fn progress(&self, raft_id: u64) -> MemberApplyProgress;
 }
 
-impl<T: Fn(u64) -> MemberApplyProgress> MemberProgressSource for T {
+impl<T: Fn(u64) -> MemberApplyProgress> MemberApplyProgressSource for T {
     fn progress(&self, raft_id: u64) -> MemberApplyProgress {
         self(raft_id)
     }
@@ -24,7 +24,7 @@ pub fn member_apply_timeout_us(state: &State) -> u64 {
 /// Whether the master is in contact with a majority of the voters, including itself. `own` is the
 /// master's node id. A master without a quorum may have been deposed without knowing it, so it
 /// reports no change as committed.
-pub fn has_quorum(state: &State, own: u32, members: &impl MemberProgressSource) -> bool {
+pub fn has_quorum(state: &State, own: u32, members: &impl MemberApplyProgressSource) -> bool {
     let voters = || state.members.iter().filter(|(_, member)| member.voter);
     let online =
         voters().filter(|(node, one)| **node == own || members.progress(one.raft_id).online);
@@ -33,7 +33,11 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberProgressSource) 
 
 /// The highest log index that all other online members are known to have applied, ignoring members
 /// that are still joining. `own` is the master's node id. Returns 0 without a quorum.
-pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberProgressSource) -> u64 {
+pub fn lowest_applied_index(
+    state: &State,
+    own: u32,
+    members: &impl MemberApplyProgressSource,
+) -> u64 {
     if !has_quorum(state, own, members) {
         return 0;
     }
@@ -93,7 +97,7 @@ impl MemberApplyWaitTracker {
         state: &State,
         own: u32,
         leadership: LocalLeadershipStatus,
-        members: &impl MemberProgressSource,
+        members: &impl MemberApplyProgressSource,
     ) -> Option<ConfigPropagationStatus> {
         let is_master = leadership.is_leader_in(self.term) && has_quorum(state, own, members);
         is_master.then(|| {

@@ -5,8 +5,8 @@
 //! entry. The agent waits until the node has applied everything that was committed at startup,
 //! because an older state may show commands as open that were abandoned while the node was down.
 
-use crate::command_result::{CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState};
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
+use crate::command_result::{CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult};
+use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use crate::job_function_driver;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -62,7 +62,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
                         node: self.own,
                         epoch: command.epoch,
                         command: Some(command.clone()),
-                        stage: NodeCommandStage::Query,
+                        stage: CommandAgentStage::Query,
                     });
                 }
             }
@@ -78,7 +78,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
                         node: self.own,
                         epoch: term,
                         command: None,
-                        stage: NodeCommandStage::Fence,
+                        stage: CommandAgentStage::Fence,
                     });
                 }
             }
@@ -97,7 +97,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
 }
 
 #[derive(Clone, Debug)]
-enum NodeCommandStage {
+enum CommandAgentStage {
     Query,
     Start,
     Wait,
@@ -106,9 +106,9 @@ enum NodeCommandStage {
     WaitForEnd,
     /// The command failed to start. It must be fenced (barred from ever starting) before the
     /// failure is reported.
-    FenceUnstarted(Box<CommandResultAndOutput>),
-    Report(Box<CommandResultAndOutput>),
-    ReportBackoff(Box<CommandResultAndOutput>),
+    FenceUnstarted(Box<NodeCommandResult>),
+    Report(Box<NodeCommandResult>),
+    ReportBackoff(Box<NodeCommandResult>),
     /// Reading or writing the command's journal failed while the command's result is unknown. The
     /// agent tries again later.
     RetryLater,
@@ -154,7 +154,7 @@ pub enum CommandAgentActionResult {
     /// The command's arguments cannot be decrypted with this node's keys.
     Sealed,
     /// The command ended with this result.
-    Ended(Box<CommandResultAndOutput>),
+    Ended(Box<NodeCommandResult>),
     /// Whether the fence succeeded, so that the command has not run and never will.
     Fenced(bool),
     /// The journal or the process could not be inspected.
@@ -175,7 +175,7 @@ pub struct NodeCommandStateMachine<F = NoFaults> {
     epoch: u64,
     /// The tracked command, or `None` if its job ended before the command's result was known.
     command: Option<JobNodeCommand>,
-    stage: NodeCommandStage,
+    stage: CommandAgentStage,
 }
 
 impl<F: FaultInjector> NodeCommandStateMachine<F> {
@@ -201,15 +201,15 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     /// The next action for the command.
     pub fn next_action(&self, state: &State) -> CommandAgentAction {
         match &self.stage {
-            NodeCommandStage::Query => CommandAgentAction::Query,
-            NodeCommandStage::Start => CommandAgentAction::Start,
-            NodeCommandStage::Wait | NodeCommandStage::WaitForEnd => CommandAgentAction::Wait,
-            NodeCommandStage::Fence => CommandAgentAction::Fence(STOPPED.to_owned()),
-            NodeCommandStage::FenceUnstarted(end) => {
+            CommandAgentStage::Query => CommandAgentAction::Query,
+            CommandAgentStage::Start => CommandAgentAction::Start,
+            CommandAgentStage::Wait | CommandAgentStage::WaitForEnd => CommandAgentAction::Wait,
+            CommandAgentStage::Fence => CommandAgentAction::Fence(STOPPED.to_owned()),
+            CommandAgentStage::FenceUnstarted(end) => {
                 CommandAgentAction::Fence(end.evidence.clone().unwrap_or_default())
             }
-            NodeCommandStage::Stop => CommandAgentAction::Stop,
-            NodeCommandStage::Report(end) => {
+            CommandAgentStage::Stop => CommandAgentAction::Stop,
+            CommandAgentStage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.command_id.0);
                 if in_doubt && end.result == CommandOutcomeKind::Indeterminate {
                     // The job has already ended as indeterminate. Reporting another unknown result
@@ -225,21 +225,21 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                     sealed_result: None,
                 }))
             }
-            NodeCommandStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
-            NodeCommandStage::RetryLater if self.is_in_doubt(state) => {
+            CommandAgentStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
+            CommandAgentStage::RetryLater if self.is_in_doubt(state) => {
                 CommandAgentAction::Sleep(DOUBT_RETRY_US)
             }
-            NodeCommandStage::RetryLater => CommandAgentAction::Leave,
-            NodeCommandStage::Done => CommandAgentAction::Leave,
+            CommandAgentStage::RetryLater => CommandAgentAction::Leave,
+            CommandAgentStage::Done => CommandAgentAction::Leave,
         }
     }
 
     /// Processes the result of the last [`NodeCommandStateMachine::next_action`].
     pub fn on_result(&mut self, result: CommandAgentActionResult) {
         use CommandAgentActionResult as ActionResult;
-        use NodeCommandStage as Stage;
+        use CommandAgentStage as Stage;
         let none =
-            |kind, evidence| Box::new(CommandResultAndOutput::without_run_details(kind, evidence));
+            |kind, evidence| Box::new(NodeCommandResult::without_run_details(kind, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Done);
         self.stage = match (stage, result) {
             (Stage::Query, ActionResult::State(NodeCommandProcessState::NotStarted)) => {
@@ -250,11 +250,11 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                 ActionResult::State(
                     NodeCommandProcessState::Unknown { .. } | NodeCommandProcessState::Starting,
                 ),
-            ) if self.faults.should_skip_step(SkippableExecutorStep::ReadJournal) => Stage::Start,
+            ) if self.faults.should_skip_step(InjectableExecutorFault::ReadJournal) => Stage::Start,
             (Stage::Query, ActionResult::State(_)) => Stage::Wait,
             (Stage::Start, ActionResult::Started) => Stage::Wait,
             (Stage::Start, ActionResult::StartFailed(why))
-                if self.faults.should_skip_step(SkippableExecutorStep::FenceFirst) =>
+                if self.faults.should_skip_step(InjectableExecutorFault::FenceFirst) =>
             {
                 Stage::Report(none(CommandOutcomeKind::Failed, why))
             }
@@ -282,7 +282,7 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
             }
             (Stage::Wait | Stage::WaitForEnd, ActionResult::Ended(mut end)) => {
                 let doubt = end.result == CommandOutcomeKind::Indeterminate;
-                if doubt && self.faults.should_skip_step(SkippableExecutorStep::AdmitDoubt) {
+                if doubt && self.faults.should_skip_step(InjectableExecutorFault::AdmitDoubt) {
                     end.result = CommandOutcomeKind::Failed;
                 }
                 Stage::Report(end)
@@ -325,7 +325,7 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     pub fn is_in_progress(&self) -> bool {
         matches!(
             self.stage,
-            NodeCommandStage::Query | NodeCommandStage::Start | NodeCommandStage::Wait
+            CommandAgentStage::Query | CommandAgentStage::Start | CommandAgentStage::Wait
         )
     }
 
@@ -344,15 +344,15 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     pub fn can_resume_after_restart(&self) -> bool {
         matches!(
             self.stage,
-            NodeCommandStage::Report(_)
-                | NodeCommandStage::ReportBackoff(_)
-                | NodeCommandStage::RetryLater
+            CommandAgentStage::Report(_)
+                | CommandAgentStage::ReportBackoff(_)
+                | CommandAgentStage::RetryLater
         )
     }
 
     /// Starts stopping the command, from any stage.
     pub fn begin_stopping(&mut self) {
-        self.stage = NodeCommandStage::Fence;
+        self.stage = CommandAgentStage::Fence;
     }
 }
 
@@ -368,12 +368,12 @@ mod tests {
             node: 11,
             epoch: 3,
             command: None,
-            stage: NodeCommandStage::Query,
+            stage: CommandAgentStage::Query,
         }
     }
 
-    fn end(result: CommandOutcomeKind) -> Box<CommandResultAndOutput> {
-        Box::new(CommandResultAndOutput::without_run_details(result, "why".to_owned()))
+    fn end(result: CommandOutcomeKind) -> Box<NodeCommandResult> {
+        Box::new(NodeCommandResult::without_run_details(result, "why".to_owned()))
     }
 
     fn tracker_after(results: &[CommandAgentActionResult]) -> NodeCommandStateMachine {
@@ -505,7 +505,7 @@ mod tests {
         tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Refused)));
         assert_eq!(reported(&tracker), "refused");
         let mut lost = tracker.clone();
-        lost.stage = NodeCommandStage::Report(end(CommandOutcomeKind::Indeterminate));
+        lost.stage = CommandAgentStage::Report(end(CommandOutcomeKind::Indeterminate));
         assert_eq!(
             lost.next_action(&state),
             CommandAgentAction::Leave,

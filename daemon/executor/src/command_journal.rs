@@ -11,7 +11,7 @@
 //! daemon writes `lost` if a shim exited without writing `ended`.
 
 use crate::command_result::CommandExitDetails;
-use crate::fault_injection::{FaultInjector, SkippableExecutorStep};
+use crate::fault_injection::{FaultInjector, InjectableExecutorFault};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -129,7 +129,7 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
     /// Whether the shim process of the start attempt with this nonce may start the program.
     pub fn can_start_program(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
         self.is_attempt_pending(nonce)
-            || faults.should_skip_step(SkippableExecutorStep::ReadJournal)
+            || faults.should_skip_step(InjectableExecutorFault::ReadJournal)
     }
 
     /// Whether the start attempt with this nonce is the current attempt and has not started the
@@ -147,7 +147,7 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
         digest: &str,
         faults: &impl FaultInjector,
     ) -> CommandStartDecision {
-        if faults.should_skip_step(SkippableExecutorStep::ReadJournal) {
+        if faults.should_skip_step(InjectableExecutorFault::ReadJournal) {
             return CommandStartDecision::Begin;
         }
         if self.intent.as_ref().is_some_and(|(_, _, known)| known != digest) {

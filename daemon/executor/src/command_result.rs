@@ -60,7 +60,7 @@ pub struct CommandExitDetails {
 
 /// A command's result and output, as its node reports them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommandResultAndOutput {
+pub struct NodeCommandResult {
     pub result: CommandOutcomeKind,
     /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,
@@ -87,13 +87,10 @@ pub struct CommandResultAndOutput {
     pub evidence: Option<String>,
 }
 
-impl CommandResultAndOutput {
+impl NodeCommandResult {
     /// The result of a command that did not run, or for which no details are known.
-    pub fn without_run_details(
-        result: CommandOutcomeKind,
-        evidence: String,
-    ) -> CommandResultAndOutput {
-        CommandResultAndOutput {
+    pub fn without_run_details(result: CommandOutcomeKind, evidence: String) -> NodeCommandResult {
+        NodeCommandResult {
             result,
             status: None,
             signal: None,
@@ -141,7 +138,7 @@ pub enum NodeCommandProcessState {
     Starting,
     /// The shim process that supervises the command is running.
     Running,
-    Ended(Box<CommandResultAndOutput>),
+    Ended(Box<NodeCommandResult>),
     /// The command did not run and never will.
     Refused {
         why: String,
@@ -160,7 +157,7 @@ pub enum CommandFenceResult {
     /// The command is already running.
     Started,
     /// The command has already ended.
-    Ended(Box<CommandResultAndOutput>),
+    Ended(Box<NodeCommandResult>),
     /// The command may have run.
     Unknown { evidence: String },
 }

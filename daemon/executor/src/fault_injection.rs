@@ -6,7 +6,7 @@
 
 /// A step that a test can leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkippableExecutorStep {
+pub enum InjectableExecutorFault {
     /// Waiting jobs are scheduled, or time out at their deadline.
     ScheduleWaiting,
     /// A job's proposed result includes the paths that the job read, for conflict detection.
@@ -26,7 +26,7 @@ pub enum SkippableExecutorStep {
 
 pub trait FaultInjector: Copy {
     /// Whether `step` is left out.
-    fn should_skip_step(&self, step: SkippableExecutorStep) -> bool;
+    fn should_skip_step(&self, step: InjectableExecutorFault) -> bool;
 }
 
 /// The production fault injector, which never skips a step.
@@ -34,7 +34,7 @@ pub trait FaultInjector: Copy {
 pub struct NoFaults;
 
 impl FaultInjector for NoFaults {
-    fn should_skip_step(&self, _: SkippableExecutorStep) -> bool {
+    fn should_skip_step(&self, _: InjectableExecutorFault) -> bool {
         false
     }
 }

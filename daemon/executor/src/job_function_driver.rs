@@ -7,10 +7,10 @@
 
 use crate::LocalLeadershipStatus;
 use crate::command_agent::REPORT_RETRY_US;
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
+use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::raft_proposal::{FinishJobProposal, JobReadsWritesAndOutput};
+use tiebeam_core::raft_proposal::{FinishJobProposal, JobFunctionResult};
 use tiebeam_core::{Job, State};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::CommandRecord;
@@ -148,10 +148,10 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
 
     /// Returns a result with the outcome `conflict` if the job has used up its retries after
     /// conflicting changes; `None` if the job function may run.
-    pub fn replans_exhausted_result(&self) -> Option<JobReadsWritesAndOutput> {
+    pub fn replans_exhausted_result(&self) -> Option<JobFunctionResult> {
         (self.attempts >= REPLANS_MAX).then(|| {
             let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
-            JobReadsWritesAndOutput::unsuccessful(self.view.revision, Outcome::Conflict, why)
+            JobFunctionResult::unsuccessful(self.view.revision, Outcome::Conflict, why)
         })
     }
 
@@ -194,10 +194,10 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     }
 
     /// The final result of a job whose job function did not return within the grace period.
-    pub fn abandoned_job_result(&self, state: &State) -> JobReadsWritesAndOutput {
+    pub fn abandoned_job_result(&self, state: &State) -> JobFunctionResult {
         let why =
             self.stop.as_ref().map_or_else(JobStopReason::deadline_passed, |(why, _)| why.clone());
-        let plan = JobReadsWritesAndOutput::unsuccessful(self.view.revision, why.outcome, why.text);
+        let plan = JobFunctionResult::unsuccessful(self.view.revision, why.outcome, why.text);
         self.final_job_result(state, self.next_deadline_us(), plan)
     }
 
@@ -207,9 +207,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         &self,
         state: &State,
         now_us: u64,
-        mut plan: JobReadsWritesAndOutput,
-    ) -> JobReadsWritesAndOutput {
-        if self.faults.should_skip_step(SkippableExecutorStep::SendReads) {
+        mut plan: JobFunctionResult,
+    ) -> JobFunctionResult {
+        if self.faults.should_skip_step(InjectableExecutorFault::SendReads) {
             plan.reads.clear();
         }
         let live = state.jobs.get(&self.job.sequence);
@@ -225,7 +225,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
                 // The job is being stopped, so its change must not be applied.
                 Some((why, _)) if changes => stopped_job_result(
                     live,
-                    JobReadsWritesAndOutput::unsuccessful(plan.base_revision, why.outcome, ""),
+                    JobFunctionResult::unsuccessful(plan.base_revision, why.outcome, ""),
                     why.clone(),
                 ),
                 _ => plan,
@@ -259,7 +259,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             },
             _ => return plan,
         };
-        stopped_job_result(live, JobReadsWritesAndOutput { error: None, ..plan }, why)
+        stopped_job_result(live, JobFunctionResult { error: None, ..plan }, why)
     }
 
     /// The proposal that finishes the job. `None` if this node is not the leader of the term in
@@ -267,7 +267,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     pub fn build_finish_proposal(
         &self,
         leadership: LocalLeadershipStatus,
-        plan: JobReadsWritesAndOutput,
+        plan: JobFunctionResult,
         finished: Time,
     ) -> Option<FinishJobProposal> {
         let executed = Some(self.executed);
@@ -328,15 +328,15 @@ fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
 
 /// Replaces a job result that is too large for a log entry. The result's writes are dropped, so a
 /// success becomes a failure. Any other outcome only loses its output.
-pub fn replace_oversized_job_result(plan: JobReadsWritesAndOutput) -> JobReadsWritesAndOutput {
+pub fn replace_oversized_job_result(plan: JobFunctionResult) -> JobFunctionResult {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
         other => other,
     };
     let why = "what it came to is longer than a record may be";
-    JobReadsWritesAndOutput {
+    JobFunctionResult {
         open: plan.open,
-        ..JobReadsWritesAndOutput::unsuccessful(plan.base_revision, outcome, why)
+        ..JobFunctionResult::unsuccessful(plan.base_revision, outcome, why)
     }
 }
 
@@ -350,9 +350,9 @@ fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<Com
 /// indeterminate if a command's result is unknown.
 fn stopped_job_result(
     live: Option<&Arc<Job>>,
-    plan: JobReadsWritesAndOutput,
+    plan: JobFunctionResult,
     why: JobStopReason,
-) -> JobReadsWritesAndOutput {
+) -> JobFunctionResult {
     let unknown: Vec<_> = unresolved_commands(live).collect();
     if !unknown.is_empty() {
         let named = unknown.iter().take(LISTED_COMMANDS_MAX);
@@ -363,9 +363,9 @@ fn stopped_job_result(
         }
         let error = Some(format!("{}; the end of {} is not known", why.text, named.join(", ")));
         let open = unknown.iter().map(|command| command.name.clone()).collect();
-        return JobReadsWritesAndOutput { outcome: Outcome::Indeterminate, error, open, ..plan };
+        return JobFunctionResult { outcome: Outcome::Indeterminate, error, open, ..plan };
     }
-    JobReadsWritesAndOutput { outcome: why.outcome, error: Some(why.text), ..plan }
+    JobFunctionResult { outcome: why.outcome, error: Some(why.text), ..plan }
 }
 
 #[cfg(test)]
@@ -410,7 +410,7 @@ mod tests {
     }
 
     fn end(state: &State, now_us: u64, outcome: Outcome) -> (Outcome, String) {
-        let plan = JobReadsWritesAndOutput::unsuccessful(1, outcome, "node 13: not that one");
+        let plan = JobFunctionResult::unsuccessful(1, outcome, "node 13: not that one");
         let ended = new_driver(state).final_job_result(state, now_us, plan);
         (ended.outcome, ended.error.unwrap_or_default())
     }
@@ -424,10 +424,10 @@ mod tests {
         ] {
             let output = Some(serde_json::json!("x").into());
             let open = vec!["run-n11".to_owned()];
-            let plan = JobReadsWritesAndOutput {
+            let plan = JobFunctionResult {
                 output,
                 open: open.clone(),
-                ..JobReadsWritesAndOutput::unsuccessful(7, outcome, "")
+                ..JobFunctionResult::unsuccessful(7, outcome, "")
             };
             let short = replace_oversized_job_result(plan);
             assert_eq!((short.outcome, short.base_revision, short.open), (told, 7, open));
@@ -462,12 +462,12 @@ mod tests {
     fn stopping_job_makes_no_change() {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
-        let done = JobReadsWritesAndOutput {
+        let done = JobFunctionResult {
             error: None,
-            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
         };
         let write = PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
-        let change = JobReadsWritesAndOutput { writes: vec![write], ..done.clone() };
+        let change = JobFunctionResult { writes: vec![write], ..done.clone() };
         let mut late = new_driver(&state);
         assert_eq!(late.final_job_result(&state, 6, change.clone()), change);
         let late_us = late.next_deadline_us();
@@ -529,9 +529,9 @@ mod tests {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
         let change = |state: &mut State, value: u64| {
-            let mut plan = JobReadsWritesAndOutput {
+            let mut plan = JobFunctionResult {
                 error: None,
-                ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+                ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
             };
             plan.writes =
                 vec![PlannedStateWrite::Set { path: "app/a".into(), value: value.into() }];
@@ -544,10 +544,10 @@ mod tests {
         let mut run = new_driver(&state);
         assert_eq!(run.state_seen_by_job().revision, 1, "the revision that it was scheduled on");
         let read = ConfigReadSetEntry { path: "app/a".into(), seen: None };
-        let plan = JobReadsWritesAndOutput {
+        let plan = JobFunctionResult {
             reads: vec![read],
             error: None,
-            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
         };
         let finish = run.build_finish_proposal(LEADERSHIP, plan, Time(4)).expect("it leads");
         let answer = fixture::apply_next_entry(&mut state, Body::Finish(Box::new(finish))).0;

@@ -5,23 +5,23 @@
 //! without clocks, threads, files or randomness. The two drivers are the daemon and the simulation.
 //! A driver performs the requested actions and reports their results, but makes no decisions.
 //!
-//! On the master, [`call_admission`] admits a call, [`scheduler`] starts due jobs,
+//! On the master, [`job_call_admission`] admits a call, [`scheduler`] starts due jobs,
 //! [`job_function_driver`] drives one job function, [`node_command_next_step`] handles that job
 //! function's commands, and [`change_propagation_wait`] waits for the nodes to apply a change. On
 //! each node, [`command_agent`] runs the commands, [`command_journal`] records their progress, and
 //! [`command_result`] describes their results. [`fault_injection`] lets a test skip a step.
 
-pub mod call_admission;
 pub mod change_propagation_wait;
 pub mod command_agent;
 pub mod command_journal;
 pub mod command_result;
 pub mod device_request_expiry;
 pub mod fault_injection;
+pub mod job_call_admission;
 pub mod job_function_driver;
 pub mod node_command_next_step;
 pub mod refused_scheduled_run;
-pub mod saved_plan_binding;
+pub mod saved_plan_params;
 pub mod scheduler;
 
 use tiebeam_core::State;

@@ -16,7 +16,7 @@ use tiebeam_proto::record::CommandRecord;
 const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum NextJobNodeCommandStep {
+pub enum NodeCommandDispatchStep {
     /// The command has ended with this record.
     Ended(Box<CommandRecord>),
     /// The log already has the entry that requests the command (its intent entry), so the caller
@@ -74,27 +74,27 @@ pub fn next_command_action(
     digest: &str,
     given_up: bool,
     node: CommandNodeLiveness,
-) -> NextJobNodeCommandStep {
+) -> NodeCommandDispatchStep {
     let indeterminate = |text: &str| {
-        NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()))
+        NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()))
     };
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
     match live.command_by_key(key) {
         None if live.recorded.contains_key(&offline_marker_key(key)) => {
-            NextJobNodeCommandStep::Refused(CommandGiveUpReason::NotRun(
+            NodeCommandDispatchStep::Refused(CommandGiveUpReason::NotRun(
                 "was offline, and nothing was begun there".to_owned(),
             ))
         }
-        None if given_up => {
-            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Late("the job is over".to_owned()))
-        }
+        None if given_up => NodeCommandDispatchStep::Refused(CommandGiveUpReason::Late(
+            "the job is over".to_owned(),
+        )),
         None => match node {
-            CommandNodeLiveness::Online => NextJobNodeCommandStep::ProposeIntent,
-            CommandNodeLiveness::Offline => NextJobNodeCommandStep::AwaitNode,
+            CommandNodeLiveness::Online => NodeCommandDispatchStep::ProposeIntent,
+            CommandNodeLiveness::Offline => NodeCommandDispatchStep::AwaitNode,
             CommandNodeLiveness::TimedOut => {
-                NextJobNodeCommandStep::GiveUpNode(offline_marker_key(key))
+                NodeCommandDispatchStep::GiveUpNode(offline_marker_key(key))
             }
         },
         Some(known) if known.digest != digest => indeterminate(
@@ -102,14 +102,14 @@ pub fn next_command_action(
         ),
         Some(_) => match live.record.commands.iter().find(|record| record.name == key) {
             Some(record) if record.result != "open" => {
-                NextJobNodeCommandStep::Ended(Box::new(CommandRecord::clone(record)))
+                NodeCommandDispatchStep::Ended(Box::new(CommandRecord::clone(record)))
             }
             _ if given_up => indeterminate("its node has not said how it ended"),
             _ if node == CommandNodeLiveness::TimedOut => {
                 let text = "went offline, and has not said how the command ended";
-                NextJobNodeCommandStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
+                NodeCommandDispatchStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
             }
-            _ => NextJobNodeCommandStep::Await,
+            _ => NodeCommandDispatchStep::Await,
         },
     }
 }
@@ -206,7 +206,7 @@ mod tests {
         single_node_state,
     };
     use tiebeam_core::raft_proposal::{
-        Body, CommandRunIntent, MemoizedJobValueProposal, StartWaitingJobProposal,
+        Body, MemoizedJobValueProposal, NodeCommandIntentProposal, StartWaitingJobProposal,
     };
 
     /// A State in which job 1 runs and has no commands.
@@ -311,7 +311,7 @@ mod tests {
         );
         assert!(matches!(
             asked,
-            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
+            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(_))
         ));
     }
 
@@ -322,9 +322,9 @@ mod tests {
             |state: &State, node| next_command_action(state, (1, "run-n11"), "d", false, node);
         assert_eq!(
             asks(&state, CommandNodeLiveness::from_offline_duration(false, 2, 3)),
-            NextJobNodeCommandStep::AwaitNode
+            NodeCommandDispatchStep::AwaitNode
         );
-        let NextJobNodeCommandStep::GiveUpNode(key) =
+        let NodeCommandDispatchStep::GiveUpNode(key) =
             asks(&state, CommandNodeLiveness::from_offline_duration(false, 3, 3))
         else {
             panic!("it was waited for long enough")
@@ -341,7 +341,7 @@ mod tests {
         ] {
             let asked = asks(&state, node);
             assert!(
-                matches!(asked, NextJobNodeCommandStep::Refused(CommandGiveUpReason::NotRun(_))),
+                matches!(asked, NodeCommandDispatchStep::Refused(CommandGiveUpReason::NotRun(_))),
                 "{node:?}: {asked:?}"
             );
         }
@@ -356,15 +356,18 @@ mod tests {
         apply_next_entry(&mut state, Body::Intent(begun));
         let asks =
             |state: &State, node| next_command_action(state, (1, &key), &digest, false, node);
-        assert_eq!(asks(&state, CommandNodeLiveness::Offline), NextJobNodeCommandStep::Await);
+        assert_eq!(asks(&state, CommandNodeLiveness::Offline), NodeCommandDispatchStep::Await);
         let asked = asks(&state, CommandNodeLiveness::TimedOut);
         assert!(
-            matches!(asked, NextJobNodeCommandStep::Refused(CommandGiveUpReason::Silent(_))),
+            matches!(asked, NodeCommandDispatchStep::Refused(CommandGiveUpReason::Silent(_))),
             "{asked:?}"
         );
         apply_next_entry(&mut state, command_ended_entry("ok"));
         assert!(
-            matches!(asks(&state, CommandNodeLiveness::TimedOut), NextJobNodeCommandStep::Ended(_)),
+            matches!(
+                asks(&state, CommandNodeLiveness::TimedOut),
+                NodeCommandDispatchStep::Ended(_)
+            ),
             "it had said so"
         );
     }
@@ -375,23 +378,23 @@ mod tests {
         let asks = |state: &State, key: &str, given_up| {
             next_command_action(state, (1, key), "d", given_up, CommandNodeLiveness::Online)
         };
-        assert_eq!(asks(&state, "run-n11", false), NextJobNodeCommandStep::ProposeIntent);
+        assert_eq!(asks(&state, "run-n11", false), NodeCommandDispatchStep::ProposeIntent);
         assert!(matches!(
             asks(&state, "run-n11", true),
-            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Late(_))
+            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Late(_))
         ));
         let Body::Intent(first) = command_intent_entry(11) else { panic!("an intent") };
         let key = first.key.clone();
         apply_next_entry(
             &mut state,
-            Body::Intent(CommandRunIntent { digest: "d".to_owned(), ..first }),
+            Body::Intent(NodeCommandIntentProposal { digest: "d".to_owned(), ..first }),
         );
-        assert_eq!(asks(&state, &key, false), NextJobNodeCommandStep::Await);
+        assert_eq!(asks(&state, &key, false), NodeCommandDispatchStep::Await);
         assert!(matches!(
             asks(&state, &key, true),
-            NextJobNodeCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
+            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(_))
         ));
         apply_next_entry(&mut state, command_ended_entry("ok"));
-        assert!(matches!(asks(&state, &key, true), NextJobNodeCommandStep::Ended(_)));
+        assert!(matches!(asks(&state, &key, true), NodeCommandDispatchStep::Ended(_)));
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! Such a run still gets a job, so that the history says why nothing happened at that time.
 
-use crate::call_admission::JobCallContext;
+use crate::job_call_admission::JobCallContext;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::deferred_jobs::JobStartWindow;
-use tiebeam_core::job_change_control::JobChangeControlOptions;
 use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job_submission_options::JobChangeControlOptions;
 use tiebeam_core::raft_proposal::JobSubmission;
-use tiebeam_core::schedules::{REASON_PREFIX, ScheduledRun};
+use tiebeam_core::schedules::{CronRunTrigger, REASON_PREFIX};
 use tiebeam_proto::record::Mode;
 
 /// Builds the submission of a scheduled run that failed admission, so that the history records the
@@ -19,7 +19,7 @@ pub fn submission_for_refused_run(
     declaration: &JobDeclaration,
     caller: JobCallContext,
     (master, term): (u32, u64),
-    run: ScheduledRun,
+    run: CronRunTrigger,
 ) -> JobSubmission {
     let start = JobStartWindow {
         not_before: Some(run.due),

@@ -6,8 +6,8 @@
 //! are returned at once. The caller performs the scheduler's actions in order.
 
 use crate::LocalLeadershipStatus;
-use crate::change_propagation_wait::{self, MemberProgressSource};
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
+use crate::change_propagation_wait::{self, MemberApplyProgressSource};
+use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::ConfigPropagationStatus;
@@ -25,7 +25,7 @@ pub const POLL_INTERVAL_US: u64 = 1_000_000;
 const COMMITTED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
-pub struct SchedulerInput<'a> {
+pub struct JobSchedulerInput<'a> {
     /// This node's id.
     pub own: u32,
     /// Whether this node leads, and in which term.
@@ -40,7 +40,7 @@ pub struct SchedulerInput<'a> {
 
 /// An action of the master's scheduler.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SchedulerAction {
+pub enum JobSchedulerAction {
     /// Proposes to time out a job that waited beyond its deadline.
     TimeOut { job: u64 },
     /// Proposes that the job starts.
@@ -55,18 +55,18 @@ pub enum SchedulerAction {
     },
 }
 
-impl SchedulerAction {
+impl JobSchedulerAction {
     /// The proposal for this action; `None` if the action needs none.
     pub fn proposal_body(&self, time: Time) -> Option<Body> {
         Some(match self {
-            SchedulerAction::Run(_) => return None,
-            SchedulerAction::Schedule(job) => {
+            JobSchedulerAction::Run(_) => return None,
+            JobSchedulerAction::Schedule(job) => {
                 Body::Schedule(StartWaitingJobProposal { job: *job, time })
             }
-            SchedulerAction::TimeOut { job } => {
+            JobSchedulerAction::TimeOut { job } => {
                 Body::Cancel(CancelJobProposal { job: *job, user: String::new(), time, late: true })
             }
-            SchedulerAction::MarkCommitted { jobs, status: parted } => {
+            JobSchedulerAction::MarkCommitted { jobs, status: parted } => {
                 let ConfigPropagationStatus { applied, pending } = parted.clone();
                 Body::Committed(MarkJobsCommittedProposal {
                     jobs: jobs.clone(),
@@ -91,9 +91,9 @@ pub enum NextSchedulerWakeup {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SchedulerOutput {
+pub struct JobSchedulerOutput {
     /// The actions to perform in order. Each proposal must complete before the next is made.
-    pub actions: Vec<SchedulerAction>,
+    pub actions: Vec<JobSchedulerAction>,
     /// The time at which the scheduler must run again, once `actions` have been performed.
     pub wakeup: NextSchedulerWakeup,
 }
@@ -123,28 +123,28 @@ impl<F: FaultInjector> Scheduler<F> {
     /// Returns the actions that are due, and the time of the next step.
     pub fn next_actions(
         &mut self,
-        input: SchedulerInput<'_>,
-        members: &impl MemberProgressSource,
-    ) -> SchedulerOutput {
+        input: JobSchedulerInput<'_>,
+        members: &impl MemberApplyProgressSource,
+    ) -> JobSchedulerOutput {
         if !input.leadership.is_master(input.state) {
             self.first_seen_us.clear();
-            return SchedulerOutput {
+            return JobSchedulerOutput {
                 actions: Vec::new(),
                 wakeup: NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
         let due = input.state.due_jobs();
         let mut actions = Vec::new();
-        if !self.faults.should_skip_step(SkippableExecutorStep::ScheduleWaiting) {
+        if !self.faults.should_skip_step(InjectableExecutorFault::ScheduleWaiting) {
             actions.extend(
                 self.scan_overdue_jobs(input)
                     .into_iter()
-                    .map(|job| SchedulerAction::TimeOut { job }),
+                    .map(|job| JobSchedulerAction::TimeOut { job }),
             );
-            actions.extend(due.schedule.into_iter().map(SchedulerAction::Schedule));
+            actions.extend(due.schedule.into_iter().map(JobSchedulerAction::Schedule));
         }
         let new = due.run.into_iter().filter(|job| self.running.insert(*job));
-        actions.extend(new.map(SchedulerAction::Run));
+        actions.extend(new.map(JobSchedulerAction::Run));
         actions.extend(self.build_mark_committed_actions(input, &due.commit, members));
         let waits = !due.commit.is_empty();
         let wakeup = if waits {
@@ -152,11 +152,11 @@ impl<F: FaultInjector> Scheduler<F> {
         } else {
             NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US)
         };
-        SchedulerOutput { actions, wakeup }
+        JobSchedulerOutput { actions, wakeup }
     }
 
     /// The waiting jobs that are past their deadline. The queue is scanned only periodically.
-    fn scan_overdue_jobs(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
+    fn scan_overdue_jobs(&mut self, input: JobSchedulerInput<'_>) -> Vec<u64> {
         if input.now_us < self.next_check_us {
             return Vec::new();
         }
@@ -178,10 +178,10 @@ impl<F: FaultInjector> Scheduler<F> {
     /// into one action, and thus one log entry.
     fn build_mark_committed_actions(
         &mut self,
-        input: SchedulerInput<'_>,
+        input: JobSchedulerInput<'_>,
         changes: &[(u64, u64)],
-        members: &impl MemberProgressSource,
-    ) -> Vec<SchedulerAction> {
+        members: &impl MemberApplyProgressSource,
+    ) -> Vec<JobSchedulerAction> {
         self.first_seen_us.retain(|job, _| input.state.uncommitted.contains(job));
         let wait_us = change_propagation_wait::member_apply_timeout_us(input.state);
         let mut groups: BTreeMap<ConfigPropagationStatus, Vec<u64>> = BTreeMap::new();
@@ -198,7 +198,7 @@ impl<F: FaultInjector> Scheduler<F> {
         }
         groups
             .into_iter()
-            .map(|(status, jobs)| SchedulerAction::MarkCommitted { jobs, status })
+            .map(|(status, jobs)| JobSchedulerAction::MarkCommitted { jobs, status })
             .collect()
     }
 }

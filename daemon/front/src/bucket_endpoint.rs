@@ -2,16 +2,16 @@
 //! unix socket, and at the root of the listener `files.listen`. Every node handles these requests
 //! itself, and never redirects them.
 
-use super::bucket_request::{
+use super::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, FILES_PROTOCOL, FileBucketHttpOperation,
     IncomingBucketUploadBody, IncomingFileBucketHttpRequest,
 };
 use super::byte_range::RangeResponseHead;
 use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
 use super::http_response::{self, ByteStream, HttpResponse};
+use super::request_audit_details::request_facts;
 use super::request_body;
 use super::request_credentials::{self, HttpCredentialParseResult};
-use super::request_metadata::request_facts;
 use super::request_router::discard_body_and_respond;
 use super::service_trait::RpcCallContext;
 use http::header::{

@@ -13,20 +13,20 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The memory that each user's open calls and unsent responses occupy, in bytes.
 #[derive(Debug, Default)]
-pub struct UserCallMemoryTracker {
+pub struct RpcMemoryQuotaTracker {
     total: AtomicUsize,
     by_user: Mutex<HashMap<String, usize>>,
 }
 
 /// A guard that counts bytes against a user's limit until it is dropped.
 #[derive(Debug)]
-pub struct CallMemoryGuard {
-    calls: Arc<UserCallMemoryTracker>,
+pub struct RpcMemoryQuotaGuard {
+    calls: Arc<RpcMemoryQuotaTracker>,
     user: String,
     bytes: usize,
 }
 
-impl UserCallMemoryTracker {
+impl RpcMemoryQuotaTracker {
     fn lock_usage_table(&self) -> MutexGuard<'_, HashMap<String, usize>> {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -54,17 +54,17 @@ impl UserCallMemoryTracker {
 
     /// Counts the bytes of a call or response against the user. Returns `None` for small ones,
     /// which are not counted.
-    pub fn track_bytes(self: &Arc<Self>, user: &str, bytes: usize) -> Option<CallMemoryGuard> {
+    pub fn track_bytes(self: &Arc<Self>, user: &str, bytes: usize) -> Option<RpcMemoryQuotaGuard> {
         if bytes <= SMALL_CALL_BYTES {
             return None;
         }
         *self.lock_usage_table().entry(user.to_owned()).or_default() += bytes;
         self.total.fetch_add(bytes, Relaxed);
-        Some(CallMemoryGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
+        Some(RpcMemoryQuotaGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
     }
 }
 
-impl Drop for CallMemoryGuard {
+impl Drop for RpcMemoryQuotaGuard {
     fn drop(&mut self) {
         self.calls.total.fetch_sub(self.bytes, Relaxed);
         let mut by_user = self.calls.lock_usage_table();
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn only_users_over_the_limit_are_refused() {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
-        let calls = Arc::new(UserCallMemoryTracker::default());
+        let calls = Arc::new(RpcMemoryQuotaTracker::default());
         let large = calls.track_bytes("eve", user_max);
         assert!(calls.check_user_limit("eve").is_err());
         assert!(calls.check_user_limit("bob").is_ok());

@@ -7,7 +7,7 @@ use super::ApiServerSharedState;
 use super::http_response::{self, HttpResponse};
 use super::jsonrpc::{self, JsonRpcCall};
 use super::method_table::{SerializedJsonRpcResponse, error_reply};
-use super::rpc_dispatch::RequestContext;
+use super::rpc_dispatch::RpcDispatchContext;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
@@ -159,7 +159,7 @@ impl ParsedLegacyConfdRestBody {
     }
 
     /// Runs the call. Returns the response and the call's error code, if any.
-    pub async fn run(self, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
+    pub async fn run(self, context: &RpcDispatchContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             ParsedLegacyConfdRestBody::Bare(call) => {
                 let outcome = run_parsed_call(call, context).await;
@@ -188,7 +188,7 @@ impl ParsedLegacyConfdRestBody {
 
 async fn run_parsed_call(
     call: Result<(String, Params), RpcError>,
-    context: &RequestContext,
+    context: &RpcDispatchContext,
 ) -> Result<Value, RpcError> {
     let (method, params) = call?;
     context.dispatch_rpc_call(&method, params).await

@@ -37,7 +37,7 @@ pub struct ApiConnectionLimiter {
     sources: Mutex<HashMap<IpAddr, PerIpHandshakeSemaphore>>,
     bodies_bytes: AtomicUsize,
     /// The memory that large calls and responses use, by user.
-    pub open_calls: Arc<crate::call_memory_limit::UserCallMemoryTracker>,
+    pub open_calls: Arc<crate::call_memory_limit::RpcMemoryQuotaTracker>,
 }
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ struct PerIpHandshakeSemaphore {
 
 /// A permit for one handshake, released on drop.
 #[derive(Debug)]
-pub struct HandshakePermit {
+pub struct TlsHandshakeSlot {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
     _entry: PerIpHandshakeGuard,
@@ -118,22 +118,22 @@ impl ApiConnectionLimiter {
     pub async fn acquire_handshake_permit(
         self: &Arc<Self>,
         address: IpAddr,
-    ) -> Option<HandshakePermit> {
+    ) -> Option<TlsHandshakeSlot> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.acquire_owned().await.ok()?;
         let all = Arc::clone(&self.handshakes).acquire_owned().await.ok()?;
-        Some(HandshakePermit { _all: all, _own: own, _entry: entry })
+        Some(TlsHandshakeSlot { _all: all, _own: own, _entry: entry })
     }
 
     /// Acquires a handshake permit without waiting.
     pub fn try_acquire_handshake_permit(
         self: &Arc<Self>,
         address: IpAddr,
-    ) -> Option<HandshakePermit> {
+    ) -> Option<TlsHandshakeSlot> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.try_acquire_owned().ok()?;
         let all = Arc::clone(&self.handshakes).try_acquire_owned().ok()?;
-        Some(HandshakePermit { _all: all, _own: own, _entry: entry })
+        Some(TlsHandshakeSlot { _all: all, _own: own, _entry: entry })
     }
 
     fn per_ip_handshake_semaphore(

@@ -4,7 +4,7 @@
 
 use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
-use super::idle_timeout::{ActivityTrackingStream, ConnectionActivity};
+use super::idle_timeout::{ActivityTrackingStream, ConnectionIdleTracker};
 use super::request_router;
 use super::service_trait::{ClientCertificate, LoginSourceAddress};
 use hyper::service::service_fn;
@@ -102,17 +102,17 @@ pub enum HttpConnectionEndpointScope {
 
 /// The timeouts for a connection that has no complete request.
 #[derive(Clone, Copy, Debug)]
-pub struct ConnectionTimeouts {
+pub struct HttpConnectionTimeouts {
     /// The time allowed from the first to the last byte of a request's head.
     pub head: Duration,
     /// The time allowed without any request.
     pub idle: Duration,
 }
 
-impl Default for ConnectionTimeouts {
+impl Default for HttpConnectionTimeouts {
     /// The default timeouts, as the wire protocol's limits define them.
-    fn default() -> ConnectionTimeouts {
-        ConnectionTimeouts { head: HEAD_READ, idle: IDLE }
+    fn default() -> HttpConnectionTimeouts {
+        HttpConnectionTimeouts { head: HEAD_READ, idle: IDLE }
     }
 }
 
@@ -142,7 +142,7 @@ pub async fn serve_connection<S>(
 {
     let timers = connection.shared.timers;
     let head_limit = (version == HttpVersion::Http1).then_some(timers.head);
-    let activity = ConnectionActivity::new(timers.idle, head_limit);
+    let activity = ConnectionIdleTracker::new(timers.idle, head_limit);
     let io = TokioIo::new(ActivityTrackingStream::new(stream, Arc::clone(&activity)));
     let stop = connection.shared.drain.stop_token().clone();
     let requests = Arc::clone(&activity);
@@ -177,7 +177,7 @@ fn hyper_server_builder(version: HttpVersion) -> Builder<TokioExecutor> {
         HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
         HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
-    // `ConnectionActivity` enforces the header timeout instead, and pauses it between requests.
+    // `ConnectionIdleTracker` enforces the header timeout instead, and pauses it between requests.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

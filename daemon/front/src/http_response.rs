@@ -1,7 +1,7 @@
 //! Builds every HTTP response of the API server, so that statuses, headers and authentication
 //! challenges are uniform.
 
-use super::call_memory_limit::CallMemoryGuard;
+use super::call_memory_limit::RpcMemoryQuotaGuard;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use http::header::{
@@ -18,22 +18,24 @@ use std::task::{Context, Poll};
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 
 #[derive(Default)]
-pub struct ResponseBody {
+pub struct HttpResponseBody {
     buffered: Option<Bytes>,
     /// The bytes of a body that is too large for memory. An error aborts the response.
     stream: Option<ByteStream>,
 }
 
-impl std::fmt::Debug for ResponseBody {
+impl std::fmt::Debug for HttpResponseBody {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("ResponseBody").field("buffered", &self.buffered).finish_non_exhaustive()
+        out.debug_struct("HttpResponseBody")
+            .field("buffered", &self.buffered)
+            .finish_non_exhaustive()
     }
 }
 
-impl ResponseBody {
+impl HttpResponseBody {
     /// Drops the bytes, for a response to `HEAD`.
     pub fn clear(&mut self) {
-        *self = ResponseBody::default();
+        *self = HttpResponseBody::default();
     }
 
     /// The number of buffered bytes.
@@ -43,26 +45,26 @@ impl ResponseBody {
 
     /// Ties the memory guard to the body, so that the body counts against the user's memory limit
     /// until it is freed.
-    pub(crate) fn attach_memory_guard(&mut self, charge: CallMemoryGuard) {
+    pub(crate) fn attach_memory_guard(&mut self, charge: RpcMemoryQuotaGuard) {
         self.buffered = self
             .buffered
             .take()
-            .map(|bytes| Bytes::from_owner(MemoryChargedBytes { bytes, _charge: charge }));
+            .map(|bytes| Bytes::from_owner(QuotaTrackedResponseBytes { bytes, _charge: charge }));
     }
 }
 
-struct MemoryChargedBytes {
+struct QuotaTrackedResponseBytes {
     bytes: Bytes,
-    _charge: CallMemoryGuard,
+    _charge: RpcMemoryQuotaGuard,
 }
 
-impl AsRef<[u8]> for MemoryChargedBytes {
+impl AsRef<[u8]> for QuotaTrackedResponseBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Body for ResponseBody {
+impl Body for HttpResponseBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -88,7 +90,7 @@ impl Body for ResponseBody {
     }
 }
 
-pub type HttpResponse = Response<ResponseBody>;
+pub type HttpResponse = Response<HttpResponseBody>;
 
 /// The header that carries this node's applied index.
 pub const TIEBEAM_APPLIED: HeaderName = HeaderName::from_static("tiebeam-applied");
@@ -104,7 +106,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Builds a response with the given body and `Cache-Control: no-store`.
 pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
     let length = bytes.len();
-    let body = ResponseBody { buffered: (length > 0).then(|| Bytes::from(bytes)), stream: None };
+    let body =
+        HttpResponseBody { buffered: (length > 0).then(|| Bytes::from(bytes)), stream: None };
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     let headers = answer.headers_mut();
@@ -118,7 +121,7 @@ pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>)
 
 /// Builds a 200 response without a `Content-Length`.
 pub fn with_stream(content_type: &'static str, stream: ByteStream) -> HttpResponse {
-    let mut answer = Response::new(ResponseBody { buffered: None, stream: Some(stream) });
+    let mut answer = Response::new(HttpResponseBody { buffered: None, stream: Some(stream) });
     let headers = answer.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

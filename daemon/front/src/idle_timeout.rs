@@ -6,7 +6,7 @@
 //! itself.
 //!
 //! Writing response bytes counts as activity. A slow reader therefore gets the full response, and a
-//! client that stops reading becomes idle. `http_connection` creates one `ConnectionActivity` per
+//! client that stops reading becomes idle. `http_connection` creates one `ConnectionIdleTracker` per
 //! connection.
 
 use std::io;
@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub struct ConnectionActivity {
-    state: Mutex<ConnectionActivityState>,
+pub struct ConnectionIdleTracker {
+    state: Mutex<ConnectionIdleTrackerState>,
     /// Idle timeout, which runs while no request is open.
     idle: Duration,
     /// Timeout from the first byte of a request head to its last. `None` for HTTP/2, where a byte
@@ -28,21 +28,21 @@ pub struct ConnectionActivity {
 }
 
 #[derive(Debug)]
-struct ConnectionActivityState {
+struct ConnectionIdleTrackerState {
     open: usize,
     idle_since: Instant,
     head_since: Option<Instant>,
 }
 
-impl ConnectionActivity {
+impl ConnectionIdleTracker {
     /// Starts tracking a new connection, which has no open request yet.
-    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionActivity> {
+    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionIdleTracker> {
         let state =
-            ConnectionActivityState { open: 0, idle_since: Instant::now(), head_since: None };
-        Arc::new(ConnectionActivity { state: Mutex::new(state), idle, head })
+            ConnectionIdleTrackerState { open: 0, idle_since: Instant::now(), head_since: None };
+        Arc::new(ConnectionIdleTracker { state: Mutex::new(state), idle, head })
     }
 
-    fn with_state<T>(&self, change: impl FnOnce(&mut ConnectionActivityState) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut ConnectionIdleTrackerState) -> T) -> T {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut state)
     }
@@ -112,7 +112,7 @@ impl ConnectionActivity {
 
 /// Counts a request as open until this guard is dropped.
 #[derive(Debug)]
-pub struct OpenHttpRequestGuard(Arc<ConnectionActivity>);
+pub struct OpenHttpRequestGuard(Arc<ConnectionIdleTracker>);
 
 impl Drop for OpenHttpRequestGuard {
     fn drop(&mut self) {
@@ -127,12 +127,12 @@ impl Drop for OpenHttpRequestGuard {
 #[derive(Debug)]
 pub struct ActivityTrackingStream<S> {
     stream: S,
-    activity: Arc<ConnectionActivity>,
+    activity: Arc<ConnectionIdleTracker>,
 }
 
 impl<S> ActivityTrackingStream<S> {
     /// Wraps `stream` and reports its I/O to `activity`.
-    pub fn new(stream: S, activity: Arc<ConnectionActivity>) -> ActivityTrackingStream<S> {
+    pub fn new(stream: S, activity: Arc<ConnectionIdleTracker>) -> ActivityTrackingStream<S> {
         ActivityTrackingStream { stream, activity }
     }
 

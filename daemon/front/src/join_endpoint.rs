@@ -6,8 +6,8 @@
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
+use super::request_audit_details::request_facts;
 use super::request_body;
-use super::request_metadata::request_facts;
 use super::request_router::{body_error_response, discard_body_and_respond};
 use super::service_trait::{MasterLocation, NodeJoinHttpRequest};
 use http::request::Parts;

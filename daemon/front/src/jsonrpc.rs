@@ -37,7 +37,7 @@ pub struct JsonRpcCall {
 
 /// The response. It is empty if there were only notifications.
 #[derive(Debug, Default)]
-pub struct JsonRpcReply {
+pub struct CombinedJsonRpcResponse {
     /// The JSON text.
     pub json: Option<String>,
     /// The error code, if every call (including notifications) failed with the same code. The
@@ -136,7 +136,7 @@ impl JsonRpcRequestBody {
 
     /// Runs every call with `run` and combines the responses. `run` returns `None` if it has sent
     /// the response itself.
-    pub async fn run_calls<F, R>(self, run: F) -> JsonRpcReply
+    pub async fn run_calls<F, R>(self, run: F) -> CombinedJsonRpcResponse
     where
         F: Fn(Value, String, Params) -> R,
         R: Future<Output = Option<SerializedJsonRpcResponse>>,
@@ -154,7 +154,7 @@ impl JsonRpcRequestBody {
     }
 }
 
-async fn run_single_call<F, R>(member: JsonRpcCall, run: &F) -> JsonRpcReply
+async fn run_single_call<F, R>(member: JsonRpcCall, run: &F) -> CombinedJsonRpcResponse
 where
     F: Fn(Value, String, Params) -> R,
     R: Future<Output = Option<SerializedJsonRpcResponse>>,
@@ -165,30 +165,30 @@ where
         Err(error) => Some(error_reply(&id, &error)),
         Ok((method, params)) => run(id, method, params).await,
     };
-    let JsonRpcReply { json, common_error: every } = into_reply(answered);
-    JsonRpcReply { json: json.filter(|_text| !is_notification), common_error: every }
+    let CombinedJsonRpcResponse { json, common_error: every } = into_reply(answered);
+    CombinedJsonRpcResponse { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
-fn into_reply(answered: Option<SerializedJsonRpcResponse>) -> JsonRpcReply {
-    answered.map_or_else(JsonRpcReply::default, |one| JsonRpcReply {
+fn into_reply(answered: Option<SerializedJsonRpcResponse>) -> CombinedJsonRpcResponse {
+    answered.map_or_else(CombinedJsonRpcResponse::default, |one| CombinedJsonRpcResponse {
         json: Some(one.json),
         common_error: one.code,
     })
 }
 
-fn combine_replies(replies: Vec<JsonRpcReply>) -> JsonRpcReply {
+fn combine_replies(replies: Vec<CombinedJsonRpcResponse>) -> CombinedJsonRpcResponse {
     let first = replies.first().and_then(|one| one.common_error);
     let common_error =
         first.filter(|code| replies.iter().all(|one| one.common_error == Some(*code)));
     let texts: Vec<String> = replies.into_iter().filter_map(|one| one.json).collect();
-    JsonRpcReply {
+    CombinedJsonRpcResponse {
         json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))),
         common_error,
     }
 }
 
-impl From<JsonRpcReply> for http_response::HttpResponse {
-    fn from(reply: JsonRpcReply) -> http_response::HttpResponse {
+impl From<CombinedJsonRpcResponse> for http_response::HttpResponse {
+    fn from(reply: CombinedJsonRpcResponse) -> http_response::HttpResponse {
         match reply.json {
             Some(json) => http_response::with_body(
                 http::StatusCode::OK,

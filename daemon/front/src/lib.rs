@@ -18,7 +18,7 @@
 
 mod api_v1;
 pub mod bucket_endpoint;
-pub mod bucket_request;
+pub mod bucket_request_types;
 pub mod byte_range;
 pub mod call_memory_limit;
 pub mod confd_rest;
@@ -31,9 +31,9 @@ pub mod join_endpoint;
 mod jsonrpc;
 pub mod method_table;
 mod origin_check;
+pub mod request_audit_details;
 pub mod request_body;
 pub mod request_credentials;
-pub mod request_metadata;
 pub mod request_router;
 pub mod rpc_body;
 pub mod rpc_dispatch;
@@ -52,14 +52,14 @@ mod tests;
 
 use connection_limits::ApiConnectionLimiter;
 use graceful_shutdown::ServerShutdownSignals;
-use http_connection::ConnectionTimeouts;
-use method_table::MethodTable;
+use http_connection::HttpConnectionTimeouts;
+use method_table::JsonRpcMethodTable;
 use service_trait::{DaemonApiService, RpcMethodPlacement};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tls_config::ClientListenerTlsConfig;
-use tls_handshake::PeerAcceptor;
+use tls_handshake::PeerConnectionHandler;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -68,18 +68,18 @@ pub struct ApiServerSharedState {
     /// The daemon's implementation of logins and RPC methods.
     pub service: Arc<dyn DaemonApiService>,
     /// The JSON-RPC method table.
-    pub table: MethodTable,
+    pub table: JsonRpcMethodTable,
     /// Limits on concurrent connections, handshakes and request bodies.
     pub admission: Arc<ApiConnectionLimiter>,
     /// The graceful shutdown signals.
     pub drain: ServerShutdownSignals,
     /// Connection timeouts.
-    pub timers: ConnectionTimeouts,
+    pub timers: HttpConnectionTimeouts,
     /// The next `/ws` session id.
     pub sessions: AtomicUsize,
     /// The acceptor for connections from other cluster nodes. Unset while the server accepts only
     /// clients.
-    pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
+    pub peers: OnceLock<Arc<dyn PeerConnectionHandler>>,
 }
 
 impl ApiServerSharedState {
@@ -121,12 +121,12 @@ pub struct ApiServer {
 
 /// A handle to a running listener. Dropping the handle does not stop the listener.
 #[derive(Debug)]
-pub struct ListenerHandle {
+pub struct ApiListenerHandle {
     close: CancellationToken,
     ended: CancellationToken,
 }
 
-impl ListenerHandle {
+impl ApiListenerHandle {
     /// Closes this listener. Its connections stay open.
     pub fn close(&self) {
         self.close.cancel();
@@ -150,7 +150,7 @@ impl ApiServer {
     ///
     /// If the service names a method twice.
     pub fn new(service: Arc<dyn DaemonApiService>) -> Result<ApiServer, ApiServerStartError> {
-        ApiServer::with_timeouts(service, ConnectionTimeouts::default())
+        ApiServer::with_timeouts(service, HttpConnectionTimeouts::default())
     }
 
     /// Creates an API server with custom connection timeouts, for tests.
@@ -160,10 +160,10 @@ impl ApiServer {
     /// As [`ApiServer::new`].
     pub fn with_timeouts(
         service: Arc<dyn DaemonApiService>,
-        timers: ConnectionTimeouts,
+        timers: HttpConnectionTimeouts,
     ) -> Result<ApiServer, ApiServerStartError> {
-        let table =
-            MethodTable::new(&service.method_names()).map_err(ApiServerStartError::Methods)?;
+        let table = JsonRpcMethodTable::new(&service.method_names())
+            .map_err(ApiServerStartError::Methods)?;
         let shared = ApiServerSharedState {
             service,
             table,
@@ -178,7 +178,7 @@ impl ApiServer {
 
     /// Hands connections from other cluster nodes on all TLS listeners to `acceptor`. Graceful
     /// shutdown does not wait for those connections. Only the first call has an effect.
-    pub fn set_peer_acceptor(&self, acceptor: Arc<dyn PeerAcceptor>) {
+    pub fn set_peer_acceptor(&self, acceptor: Arc<dyn PeerConnectionHandler>) {
         if self.shared.peers.set(acceptor).is_err() {
             tracing::debug!("the front takes peers already");
         }
@@ -190,7 +190,7 @@ impl ApiServer {
         &self,
         listener: TcpListener,
         tls: Arc<ClientListenerTlsConfig>,
-    ) -> ListenerHandle {
+    ) -> ApiListenerHandle {
         self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Tls(tls))
     }
 
@@ -200,13 +200,13 @@ impl ApiServer {
         &self,
         listener: TcpListener,
         tls: Arc<ClientListenerTlsConfig>,
-    ) -> ListenerHandle {
+    ) -> ApiListenerHandle {
         self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::BucketFs(tls))
     }
 
     /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound
     /// to a loopback address.
-    pub fn serve_metrics(&self, listener: TcpListener) -> ListenerHandle {
+    pub fn serve_metrics(&self, listener: TcpListener) -> ApiListenerHandle {
         self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Metrics)
     }
 
@@ -214,11 +214,11 @@ impl ApiServer {
         &self,
         listener: TcpListener,
         kind: tcp_listener::TcpListenerKind,
-    ) -> ListenerHandle {
+    ) -> ApiListenerHandle {
         let close = self.shared.drain.new_listener_close_token();
         let work =
             tcp_listener::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
-        ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) }
+        ApiListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) }
     }
 
     /// Creates the unix socket at `path` and serves clients on it.
@@ -226,12 +226,12 @@ impl ApiServer {
     /// # Errors
     ///
     /// If the socket cannot be made.
-    pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, ApiServerStartError> {
+    pub fn serve_unix(&self, path: &Path) -> Result<ApiListenerHandle, ApiServerStartError> {
         let listener = unix_listener::bind(path).map_err(ApiServerStartError::Socket)?;
         let close = self.shared.drain.new_listener_close_token();
         let shared = Arc::clone(&self.shared);
         let work = unix_listener::accept_loop(listener, path.to_owned(), shared, close.clone());
-        Ok(ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) })
+        Ok(ApiListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) })
     }
 
     /// The number of open connections, for the metrics.

@@ -1,14 +1,14 @@
 //! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
 //! Every method is registered once, with a closure that invokes
-//! `RequestContext::dispatch_rpc_call`. A call's context and parsed arguments travel in jsonrpsee's
+//! `RpcDispatchContext::dispatch_rpc_call`. A call's context and parsed arguments travel in jsonrpsee's
 //! `Extensions`, which avoids serializing and parsing them again. jsonrpsee writes the response.
 //!
 //! This layer hides jsonrpsee's limitations from clients. Its ids can only be strings, null or
 //! non-negative integers, so other ids get a placeholder and the envelope is rewritten afterwards.
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
-use super::rpc_dispatch::{BUILTIN_METHODS, RequestContext, unknown_method_error};
+use super::rpc_dispatch::{BUILTIN_METHODS, RpcDispatchContext, unknown_method_error};
 use super::service_trait::{AuthenticatedCaller, SubscriberEventStream, WebSocketLoginValidity};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
@@ -26,12 +26,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
-struct RpcContextAndParams {
-    context: Arc<RequestContext>,
+struct JsonRpcHandlerInput {
+    context: Arc<RpcDispatchContext>,
     params: Mutex<Option<Params>>,
 }
 
-impl RpcContextAndParams {
+impl JsonRpcHandlerInput {
     fn take_params(&self) -> Params {
         let mut params = self.params.lock().unwrap_or_else(PoisonError::into_inner);
         params.take().unwrap_or_else(Params::none)
@@ -49,7 +49,7 @@ pub struct SerializedJsonRpcResponse {
 
 /// The JSON-RPC methods and subscriptions, shared by all connections.
 #[derive(Debug)]
-pub struct MethodTable {
+pub struct JsonRpcMethodTable {
     calls: Methods,
     subscriptions: Methods,
 }
@@ -65,19 +65,19 @@ pub struct WebSocketSubscriber {
     pub limit: BoundedSubscriptions,
 }
 
-impl MethodTable {
+impl JsonRpcMethodTable {
     /// Registers the service's `methods` and the built-in methods of the HTTP front end.
     ///
     /// # Errors
     ///
     /// If a method name is registered twice.
-    pub fn new(methods: &[&'static str]) -> Result<MethodTable, RegisterMethodError> {
+    pub fn new(methods: &[&'static str]) -> Result<JsonRpcMethodTable, RegisterMethodError> {
         let mut calls = RpcModule::new(());
         for method in BUILTIN_METHODS.iter().chain(methods) {
             let method: &'static str = method;
             calls.register_async_method(method, move |_raw, _module, extensions| async move {
                 let frame = extensions
-                    .get::<Arc<RpcContextAndParams>>()
+                    .get::<Arc<JsonRpcHandlerInput>>()
                     .ok_or_else(missing_context_error)?;
                 let params = frame.take_params();
                 frame
@@ -94,13 +94,13 @@ impl MethodTable {
             "unsubscribe",
             |_raw, pending, _module, extensions| serve_subscription(pending, extensions),
         )?;
-        Ok(MethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
+        Ok(JsonRpcMethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
     }
 
     /// Calls a method and returns the serialized response with the request's `id`.
     pub async fn call(
         &self,
-        context: &Arc<RequestContext>,
+        context: &Arc<RpcDispatchContext>,
         id: &Value,
         method: &str,
         params: Params,
@@ -120,7 +120,7 @@ impl MethodTable {
     pub async fn subscribe_or_unsubscribe(
         &self,
         subscriber: &WebSocketSubscriber,
-        context: &Arc<RequestContext>,
+        context: &Arc<RpcDispatchContext>,
         id: &Value,
         method: &str,
         params: Params,
@@ -160,9 +160,9 @@ pub fn error_reply(id: &Value, error: &RpcError) -> SerializedJsonRpcResponse {
     SerializedJsonRpcResponse { json, code: Some(error.code) }
 }
 
-fn build_call_extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
+fn build_call_extensions(context: &Arc<RpcDispatchContext>, params: Params) -> Extensions {
     let frame =
-        RpcContextAndParams { context: Arc::clone(context), params: Mutex::new(Some(params)) };
+        JsonRpcHandlerInput { context: Arc::clone(context), params: Mutex::new(Some(params)) };
     let mut extensions = Extensions::new();
     extensions.insert(Arc::new(frame));
     extensions
@@ -178,7 +178,7 @@ fn missing_context_error() -> ErrorObjectOwned {
 
 /// Serves one subscription until its event stream ends, the connection closes or the daemon stops.
 async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
-    let Some(frame) = extensions.get::<Arc<RpcContextAndParams>>() else {
+    let Some(frame) = extensions.get::<Arc<JsonRpcHandlerInput>>() else {
         pending.reject(missing_context_error()).await;
         return Close::None;
     };
@@ -212,7 +212,7 @@ pub fn login_ended_error() -> RpcError {
 async fn forward_events(
     pending: PendingSubscriptionSink,
     mut events: SubscriberEventStream,
-    context: &RequestContext,
+    context: &RpcDispatchContext,
     caller: &AuthenticatedCaller,
 ) -> Close {
     let Ok(sink) = pending.accept().await else { return Close::None };

@@ -14,13 +14,13 @@ use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
 use super::origin_check;
+use super::request_audit_details::request_facts;
 use super::request_body::{self, BufferedHttpRequestBody, RequestBodyReadError};
 use super::request_credentials::{
     HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
-use super::request_metadata::request_facts;
 use super::rpc_body::AnyProtocolRpcRequest;
-use super::rpc_dispatch::RequestContext;
+use super::rpc_dispatch::RpcDispatchContext;
 use super::service_trait::{
     AuthenticatedCaller, ClientCertificate, LoginError, MasterLocation, RequestCredentials,
     RpcMethodPlacement,
@@ -433,7 +433,7 @@ async fn run_rpc_message(
     let node_id = service.node_id();
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Arc::new(RequestContext::new(connection, caller, Arc::new(facts)));
+    let context = Arc::new(RpcDispatchContext::new(connection, caller, Arc::new(facts)));
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     context.charge_response_memory(answer.body_mut());
     match common_error {

@@ -3,7 +3,7 @@
 
 use super::ApiServerSharedState;
 use super::http_response::HttpResponse;
-use super::rpc_dispatch::{self, RequestContext, is_login_exempt_method};
+use super::rpc_dispatch::{self, RpcDispatchContext, is_login_exempt_method};
 use super::service_trait::RpcMethodPlacement;
 use super::{confd_rest, jsonrpc, xmlrpc};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl AnyProtocolRpcRequest {
 
     /// Runs every call in the message. Also returns the error code that all calls share, if any,
     /// because some codes map to an HTTP status.
-    pub async fn run(self, context: Arc<RequestContext>) -> (HttpResponse, Option<ErrorCode>) {
+    pub async fn run(self, context: Arc<RpcDispatchContext>) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             AnyProtocolRpcRequest::Xml(message) => xmlrpc::run(message, &context).await,
             AnyProtocolRpcRequest::Rest(message) => message.run(&context).await,

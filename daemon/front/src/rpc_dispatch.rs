@@ -1,13 +1,13 @@
 //! Dispatches one call of any protocol to a built-in method or to the service.
 //!
-//! [`RequestContext`] holds the state that the calls of one request share. The built-in methods are
+//! [`RpcDispatchContext`] holds the state that the calls of one request share. The built-in methods are
 //! XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state, so
 //! every node handles them. A panic in a call fails only that call.
 
 use super::ApiServerSharedState;
-use super::call_memory_limit::CallMemoryGuard;
+use super::call_memory_limit::RpcMemoryQuotaGuard;
 use super::http_connection::AcceptedHttpConnection;
-use super::http_response::ResponseBody;
+use super::http_response::HttpResponseBody;
 use super::service_trait::{
     AuthenticatedCaller, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
 };
@@ -35,7 +35,7 @@ pub const BUILTIN_METHODS: [&str; 6] = [
 ];
 
 #[derive(Clone)]
-pub struct RequestContext {
+pub struct RpcDispatchContext {
     /// The state that all connections share.
     pub shared: Arc<ApiServerSharedState>,
     /// The caller; `None` only before a login.
@@ -45,7 +45,7 @@ pub struct RequestContext {
     /// Cancelled when waiting calls must return. See [`RpcCallContext::stop`].
     pub stop: CancellationToken,
     /// The guards that count this request's large responses against the user's memory limit.
-    pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,
+    pub response_charges: Arc<Mutex<Vec<RpcMemoryQuotaGuard>>>,
 }
 
 /// Whether a method may be called without a login, if it is the only call in its request.
@@ -107,17 +107,17 @@ fn extract_multicall_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
     Ok(calls)
 }
 
-impl RequestContext {
+impl RpcDispatchContext {
     /// The context of one HTTP request.
     pub fn new(
         connection: &AcceptedHttpConnection,
         caller: Option<Arc<AuthenticatedCaller>>,
         facts: Arc<RequestFacts>,
-    ) -> RequestContext {
+    ) -> RpcDispatchContext {
         let shared = Arc::clone(&connection.shared);
         let source = connection.peer.login_throttling_source();
         let stop = shared.drain.stop_token().clone();
-        RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
+        RpcDispatchContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
 
     /// Calls a built-in RPC method or a method of the service.
@@ -180,7 +180,7 @@ impl RequestContext {
     }
 
     /// Counts the response body against the user's memory limit until the client has read it.
-    pub fn charge_response_memory(&self, body: &mut ResponseBody) {
+    pub fn charge_response_memory(&self, body: &mut HttpResponseBody) {
         self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(charge) =
             self.shared.admission.open_calls.track_bytes(self.user_name(), body.len())

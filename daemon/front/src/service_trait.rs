@@ -5,7 +5,7 @@
 //! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait
 //! once, and tests use a small double. This module holds only declarations.
 
-use super::bucket_request::{
+use super::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
     IncomingFileBucketHttpRequest,
 };

@@ -64,7 +64,7 @@ fn is_aborted_by_client(error: &io::Error) -> bool {
 }
 
 /// The connection-limit permit that an accepted stream holds.
-enum ConnectionPermit {
+enum TcpConnectionSlot {
     Client(OwnedSemaphorePermit),
     /// All client permits are taken, so the connection is accepted only if it comes from a peer.
     PeerOnly {
@@ -75,13 +75,13 @@ enum ConnectionPermit {
 fn try_acquire_connection_permit(
     kind: &TcpListenerKind,
     shared: &ApiServerSharedState,
-) -> Option<ConnectionPermit> {
+) -> Option<TcpConnectionSlot> {
     if let Some(permit) = shared.admission.try_acquire_connection() {
-        return Some(ConnectionPermit::Client(permit));
+        return Some(TcpConnectionSlot::Client(permit));
     }
     let takes_peers = matches!(kind, TcpListenerKind::Tls(_)) && shared.peers.get().is_some();
     let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_only_slot()).flatten();
-    peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
+    peer_only.map(|held| TcpConnectionSlot::PeerOnly { _held: held })
 }
 
 fn admit_tcp_connection(
@@ -114,7 +114,7 @@ fn admit_tcp_connection(
                 )
                 .await;
             }
-            (TcpListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
+            (TcpListenerKind::Metrics, TcpConnectionSlot::Client(permit)) => {
                 let peer =
                     HttpClientTransportIdentity::Tcp { address, tls: None, certificate: None };
                 let connection = AcceptedHttpConnection {
@@ -125,7 +125,7 @@ fn admit_tcp_connection(
                 };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
-            (TcpListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
+            (TcpListenerKind::Metrics, TcpConnectionSlot::PeerOnly { .. }) => {}
         }
     });
 }
@@ -151,16 +151,16 @@ async fn serve_tls(
     address: SocketAddr,
     (tls, scope): (&ClientListenerTlsConfig, HttpConnectionEndpointScope),
     shared: Arc<ApiServerSharedState>,
-    slot: ConnectionPermit,
+    slot: TcpConnectionSlot,
 ) {
-    let has_permit = matches!(slot, ConnectionPermit::Client(_));
+    let has_permit = matches!(slot, TcpConnectionSlot::Client(_));
     let port = (tls, scope);
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
         arrival = accept_tls_connection(stream, address, port, &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
-        (Ok(TlsHandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
+        (Ok(TlsHandshakeOutcome::Client(secured)), TcpConnectionSlot::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
             let connection = AcceptedHttpConnection { shared, peer, role, permit };
             serve_connection(stream, version, Arc::new(connection)).await;

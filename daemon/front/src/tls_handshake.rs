@@ -86,7 +86,7 @@ pub enum TlsHandshakeOutcome {
 
 /// Accepts connections from other nodes (ALPN [`ALPN_PEER`]). The daemon's peer channel implements
 /// it.
-pub trait PeerAcceptor: Send + Sync + 'static {
+pub trait PeerConnectionHandler: Send + Sync + 'static {
     /// Takes ownership of the connection and returns immediately. The acceptor is then responsible
     /// for verifying certificates, enforcing limits and closing the connection.
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);

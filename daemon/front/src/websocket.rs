@@ -13,12 +13,12 @@ use super::jsonrpc;
 use super::method_table::{
     SerializedJsonRpcResponse, WebSocketSubscriber, error_reply, login_ended_error,
 };
+use super::request_audit_details::request_facts;
 use super::request_credentials::{
     HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
-use super::request_metadata::request_facts;
 use super::request_router::{authenticate, redirect_if_master_required};
-use super::rpc_dispatch::{self, RequestContext};
+use super::rpc_dispatch::{self, RpcDispatchContext};
 use super::service_trait::{
     AuthenticatedCaller, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
 };
@@ -99,7 +99,7 @@ pub async fn handle_upgrade(
             Err(error) => tracing::debug!(%error, "the upgrade to a WebSocket failed"),
         }
     });
-    accepted.map(|()| http_response::ResponseBody::default())
+    accepted.map(|()| http_response::HttpResponseBody::default())
 }
 
 struct WebSocketSession {
@@ -237,7 +237,7 @@ impl WebSocketSession {
         };
         let facts = RequestFacts { bytes: body.len() as u64, ..self.facts.clone() };
         drop((body, charge));
-        let context = Arc::new(RequestContext {
+        let context = Arc::new(RpcDispatchContext {
             shared: Arc::clone(&self.connection.shared),
             caller: Some(Arc::clone(&self.caller)),
             facts: Arc::new(facts),
@@ -257,7 +257,7 @@ impl WebSocketSession {
 
     async fn call(
         &self,
-        context: &Arc<RequestContext>,
+        context: &Arc<RpcDispatchContext>,
         id: &Value,
         method: &str,
         params: Params,

@@ -2,7 +2,7 @@
 //! and the methods are the same as for JSON-RPC. Used by `rpc_body`.
 
 use super::http_response::{self, HttpResponse};
-use super::rpc_dispatch::RequestContext;
+use super::rpc_dispatch::RpcDispatchContext;
 use http::StatusCode;
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
@@ -22,7 +22,7 @@ pub fn parse(body: &[u8]) -> ParsedXmlRpcCall {
 /// any.
 pub async fn run(
     message: ParsedXmlRpcCall,
-    context: &RequestContext,
+    context: &RpcDispatchContext,
 ) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.dispatch_rpc_call(&method, params).await,
@@ -38,7 +38,7 @@ pub async fn run(
 }
 
 /// Whether the client is Ruby's standard XML-RPC client, which fails on a response with `<nil/>`.
-fn client_rejects_nil(context: &RequestContext) -> bool {
+fn client_rejects_nil(context: &RpcDispatchContext) -> bool {
     let agent = context.facts.user_agent.as_deref();
     agent.is_some_and(|agent| agent.starts_with("XMLRPC::Client (Ruby"))
 }

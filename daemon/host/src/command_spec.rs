@@ -18,8 +18,8 @@ use std::{
     path::PathBuf,
 };
 pub use tiebeam_executor::command_result::{
-    CommandExitDetails, CommandFenceResult, CommandOutcomeKind, CommandResultAndOutput,
-    NodeCommandProcessState,
+    CommandExitDetails, CommandFenceResult, CommandOutcomeKind, NodeCommandProcessState,
+    NodeCommandResult,
 };
 use zeroize::Zeroizing;
 

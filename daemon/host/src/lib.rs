@@ -21,11 +21,11 @@
 //! the shim exits without writing one, the command's result is reported as unknown.
 
 mod command_journal;
+mod command_launcher;
 mod command_spec;
-mod command_state;
+mod command_state_resolver;
 mod error;
 mod exec_policy;
-mod exec_program;
 pub mod managed_files;
 pub mod open_file_limit;
 mod output_capture;
@@ -43,8 +43,8 @@ mod stdin_writer;
 mod tests;
 
 pub use command_spec::{
-    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandResultAndOutput,
-    CommandStartRequest, NodeCommandProcessState, OUTPUT_BYTES_MAX, ProcessSpawnSpec,
+    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandStartRequest,
+    NodeCommandProcessState, NodeCommandResult, OUTPUT_BYTES_MAX, ProcessSpawnSpec,
     STDIN_BYTES_MAX, STOP_GRACE_US,
 };
 pub use error::CommandRunnerError;
@@ -66,7 +66,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicUsize},
     time::Duration,
 };
-use tiebeamd_store::blobs::BlobStore;
+use tiebeamd_store::blobs::CommandOutputBlobStore;
 use tiebeamd_store::durable_file::sync_folder_io;
 use zeroize::Zeroizing;
 
@@ -118,7 +118,7 @@ pub enum RecoveredCommandState {
 
 /// New output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutputChunk {
+pub struct CommandOutputChunk {
     /// The output bytes, starting at the requested offset.
     pub bytes: Vec<u8>,
     /// The offset to ask for next.
@@ -133,7 +133,7 @@ pub struct LocalCommandRunner {
 
 struct LocalCommandRunnerInner {
     journal: PathBuf,
-    blobs: BlobStore,
+    blobs: CommandOutputBlobStore,
     shim: PathBuf,
     policy: ArcSwap<NodeCommandPolicy>,
     /// Shims that this daemon started and that have not ended.
@@ -163,7 +163,7 @@ impl LocalCommandRunner {
             .map_err(CommandRunnerError::wrap_file_error("resolve", data))?;
         let inner = LocalCommandRunnerInner {
             journal: data.join("journal"),
-            blobs: BlobStore::new(data),
+            blobs: CommandOutputBlobStore::new(data),
             shim,
             policy: ArcSwap::from_pointee(policy),
             shims: AtomicUsize::new(0),
@@ -179,7 +179,7 @@ impl LocalCommandRunner {
     }
 
     /// The store of full outputs that do not fit in records.
-    pub fn blobs(&self) -> &BlobStore {
+    pub fn blobs(&self) -> &CommandOutputBlobStore {
         &self.inner.blobs
     }
 
@@ -219,13 +219,13 @@ impl LocalCommandRunner {
         &self,
         job: &str,
         key: &str,
-    ) -> Result<CommandResultAndOutput, CommandRunnerError> {
+    ) -> Result<NodeCommandResult, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         loop {
             match self.read_command_state(dir.clone()).await? {
                 NodeCommandProcessState::Ended(end) => return Ok(*end),
                 NodeCommandProcessState::Refused { why } => {
-                    return Ok(CommandResultAndOutput::without_run_details(
+                    return Ok(NodeCommandResult::without_run_details(
                         CommandOutcomeKind::Refused,
                         why,
                     ));
@@ -233,7 +233,7 @@ impl LocalCommandRunner {
                 NodeCommandProcessState::Unknown { evidence } => {
                     return self
                         .run_blocking(move |_| {
-                            command_state::build_indeterminate_result(&dir, evidence)
+                            command_state_resolver::build_indeterminate_result(&dir, evidence)
                         })
                         .await;
                 }
@@ -284,7 +284,7 @@ impl LocalCommandRunner {
     ) -> Result<NodeCommandProcessState, CommandRunnerError> {
         self.run_blocking(move |inner| {
             inner.retry_voiding_orphaned_attempt(&dir);
-            command_state::resolve_command_state(inner, &dir)
+            command_state_resolver::resolve_command_state(inner, &dir)
         })
         .await
     }
@@ -349,13 +349,13 @@ impl LocalCommandRunner {
         job: &str,
         key: &str,
         offset: u64,
-    ) -> Result<OutputChunk, CommandRunnerError> {
+    ) -> Result<CommandOutputChunk, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let bytes = output_capture::read_file_range(&path, offset, TAIL_BYTES)
                 .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
-            Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
+            Ok(CommandOutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
         .await
     }
@@ -367,7 +367,7 @@ impl LocalCommandRunner {
         job: &str,
         key: &str,
         bytes_max: usize,
-    ) -> Result<OutputChunk, CommandRunnerError> {
+    ) -> Result<CommandOutputChunk, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
@@ -375,7 +375,7 @@ impl LocalCommandRunner {
             let from = stored.saturating_sub(bytes_max as u64);
             let bytes = output_capture::read_file_range(&path, from, bytes_max)
                 .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
-            Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
+            Ok(CommandOutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
     }
@@ -471,7 +471,7 @@ impl LocalCommandRunnerInner {
         &self,
         dir: &CommandJournalDir,
     ) -> Result<(u64, RecoveredCommandState), CommandRunnerError> {
-        command_state::void_orphaned_attempt(dir).inspect_err(|_| {
+        command_state_resolver::void_orphaned_attempt(dir).inspect_err(|_| {
             self.lock_orphaned_attempts().insert(dir.folder.clone());
         })?;
         let summary = dir.read_summary()?;
@@ -490,7 +490,9 @@ impl LocalCommandRunnerInner {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
         let mut orphans = self.lock_orphaned_attempts();
-        if orphans.contains(&dir.folder) && command_state::void_orphaned_attempt(dir).is_ok() {
+        if orphans.contains(&dir.folder)
+            && command_state_resolver::void_orphaned_attempt(dir).is_ok()
+        {
             orphans.remove(&dir.folder);
         }
     }
@@ -501,10 +503,10 @@ impl LocalCommandRunnerInner {
         summary: &command_journal::JournalSummary,
     ) -> Result<RecoveredCommandState, CommandRunnerError> {
         if summary.ended.is_some() {
-            command_state::remove_stale_cgroup(summary);
+            command_state_resolver::remove_stale_cgroup(summary);
             return Ok(RecoveredCommandState::Ended);
         }
-        Ok(match command_state::resolve_command_state(self, dir)? {
+        Ok(match command_state_resolver::resolve_command_state(self, dir)? {
             NodeCommandProcessState::NotStarted | NodeCommandProcessState::Starting => {
                 RecoveredCommandState::NotStarted
             }
@@ -596,7 +598,7 @@ fn fence_command(
             })?;
         }
     }
-    Ok(match command_state::resolve_command_state(inner, dir)? {
+    Ok(match command_state_resolver::resolve_command_state(inner, dir)? {
         NodeCommandProcessState::Ended(end) => CommandFenceResult::Ended(end),
         NodeCommandProcessState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
         NodeCommandProcessState::Running => CommandFenceResult::Started,

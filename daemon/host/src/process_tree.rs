@@ -38,7 +38,7 @@ pub(crate) struct ProcessTree {
 
 /// A child of the shim that ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ChildExit {
+pub(crate) struct ChildProcessExitStatus {
     pub pid: i32,
     pub status: Option<i32>,
     pub signal: Option<i32>,
@@ -143,16 +143,20 @@ impl ProcessTree {
 }
 
 /// Reaps every exited child of this process, including orphans that were reparented to it.
-pub(crate) fn reap_exited_children() -> Vec<ChildExit> {
+pub(crate) fn reap_exited_children() -> Vec<ChildProcessExitStatus> {
     let mut exits = Vec::new();
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::Exited(pid, status)) => {
-                exits.push(ChildExit { pid: pid.as_raw(), status: Some(status), signal: None });
+                exits.push(ChildProcessExitStatus {
+                    pid: pid.as_raw(),
+                    status: Some(status),
+                    signal: None,
+                });
             }
             Ok(WaitStatus::Signaled(pid, signal, _)) => {
                 let signal = Some(signal as i32);
-                exits.push(ChildExit { pid: pid.as_raw(), status: None, signal });
+                exits.push(ChildProcessExitStatus { pid: pid.as_raw(), status: None, signal });
             }
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return exits,
             Ok(_) | Err(Errno::EINTR) => {}

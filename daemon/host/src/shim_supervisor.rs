@@ -14,7 +14,7 @@ use super::command_spec::{
 };
 use super::output_capture::{CommandOutputFileWriter, Redactor};
 use super::plugin_run_monitor::PluginResourceLimitMonitor;
-use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
+use super::process_tree::{ChildProcessExitStatus, ProcessTree, reap_exited_children};
 use super::procfs::ProcessIdentity;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
 use nix::sys::{
@@ -66,7 +66,7 @@ pub fn shim_main() -> ExitCode {
     };
     let dir = CommandJournalDir { folder: arguments.folder };
     let Some(nonce) = arguments.nonce else {
-        return super::exec_program::exec_or_report_error(&dir);
+        return super::command_launcher::exec_or_report_error(&dir);
     };
     match CommandSupervisor::claim_attempt_and_start(&dir, &nonce) {
         Ok(Some(supervisor)) => supervisor.run(),
@@ -189,7 +189,7 @@ struct CommandSupervisor<'a> {
     grace: Duration,
     stop: Option<CommandStopCause>,
     kill_at: Option<Instant>,
-    exit: Option<(ChildExit, Instant)>,
+    exit: Option<(ChildProcessExitStatus, Instant)>,
     leave_running: bool,
     sandbox: Option<PluginResourceLimitMonitor>,
 }

@@ -10,7 +10,7 @@ use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedComman
 use super::command_spec::{CommandStartRequest, CommandSupervisorRequest, write_shim_frame};
 use super::procfs::ProcessIdentity;
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
-use super::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, command_state};
+use super::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, command_state_resolver};
 use crate::NodeCommandProcessState;
 use std::{
     fs::OpenOptions,
@@ -88,7 +88,7 @@ fn append_start_intent_to_journal(
         CommandStartDecision::Known => {}
     }
     drop(journal);
-    match command_state::resolve_command_state(inner, dir)? {
+    match command_state_resolver::resolve_command_state(inner, dir)? {
         NodeCommandProcessState::Refused { why } => {
             Err(CommandRunnerError::Refused { job, key, why })
         }

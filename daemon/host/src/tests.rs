@@ -4,9 +4,9 @@
 //! binary's directory.
 
 use super::{
-    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandResultAndOutput,
-    CommandRunnerError, CommandStartRequest, LocalCommandRunner, NodeCommandPolicy,
-    NodeCommandProcessState, ProcessSpawnSpec, RecoveredCommand, RecoveredCommandState,
+    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandRunnerError,
+    CommandStartRequest, LocalCommandRunner, NodeCommandPolicy, NodeCommandProcessState,
+    NodeCommandResult, ProcessSpawnSpec, RecoveredCommand, RecoveredCommandState,
     command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal},
     procfs::{ProcessIdentity, read_proc_stat},
 };
@@ -93,7 +93,7 @@ fn command(key: &str, spec: ProcessSpawnSpec) -> CommandStartRequest {
     }
 }
 
-async fn run(host: &LocalCommandRunner, start: CommandStartRequest) -> CommandResultAndOutput {
+async fn run(host: &LocalCommandRunner, start: CommandStartRequest) -> NodeCommandResult {
     let key = start.key.clone();
     host.start(start).await.unwrap();
     host.wait(JOB, &key).await.unwrap()

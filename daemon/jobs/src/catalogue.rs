@@ -2,8 +2,8 @@
 
 use crate::error::JobError;
 use crate::job_definition::Job;
-use crate::plugin_declarations;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
+use crate::plugin_job_definitions;
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_core::{State, bucket_files, feature_level};
 
@@ -130,12 +130,12 @@ pub static JOBS: &[&Job] = &[
     &crate::plugins::plugin_list_and_info::INFO,
     &crate::plugins::plugin_list_and_info::LIST,
     &crate::plugins::plugin_remove::JOB,
-    &crate::storage::remote_volume::ADD,
-    &crate::storage::remote_volume::INFO,
-    &crate::storage::remote_volume::LIST,
-    &crate::storage::remote_volume::LIST_DETAILS,
-    &crate::storage::remote_volume::REMOVE,
-    &crate::storage::remote_volume::STATE,
+    &crate::storage::remote_volume_jobs::ADD,
+    &crate::storage::remote_volume_jobs::INFO,
+    &crate::storage::remote_volume_jobs::LIST,
+    &crate::storage::remote_volume_jobs::LIST_DETAILS,
+    &crate::storage::remote_volume_jobs::REMOVE,
+    &crate::storage::remote_volume_jobs::STATE,
     &crate::users::right_check::JOB,
     &crate::schedules::schedule_add::JOB,
     &crate::schedules::schedule_list::JOB,
@@ -149,12 +149,12 @@ pub static JOBS: &[&Job] = &[
     &crate::nodes::service_state::JOB,
     &crate::nodes::service_stop::JOB,
     &crate::configuration::settings_list::JOB,
-    &crate::storage::data_volume::CREATE,
+    &crate::storage::data_volume_jobs::CREATE,
     &crate::storage::volume_redundancy::DECREASE,
-    &crate::storage::data_volume::DELETE,
+    &crate::storage::data_volume_jobs::DELETE,
     &crate::storage::volume_redundancy::INCREASE,
-    &crate::storage::data_volume::INFO,
-    &crate::storage::data_volume::LIST,
+    &crate::storage::data_volume_jobs::INFO,
+    &crate::storage::data_volume_jobs::LIST,
     &crate::templates::template_apply::JOB,
     &crate::templates::template_list::JOB,
     &crate::templates::template_set::REMOVE,
@@ -187,7 +187,7 @@ pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
         &device_claim::JOB,
         &device_repin::JOB,
         &crate::database::db_set::JOB,
-        &crate::storage::data_volume::SET,
+        &crate::storage::data_volume_jobs::SET,
     ];
     find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
@@ -197,7 +197,7 @@ pub fn available_jobs(state: &State) -> Vec<&'static Job> {
     let built_in = JOBS.iter().filter(|job| job.declaration.since_level <= state.feature_level);
     let plugins = tiebeam_core::plugins::plugin_names(&state.config).into_iter();
     let of_plugins =
-        plugins.flat_map(|name| plugin_declarations::jobs_of_plugin(&state.config, &name));
+        plugins.flat_map(|name| plugin_job_definitions::jobs_of_plugin(&state.config, &name));
     let mut jobs = Vec::from_iter(built_in.copied().chain(of_plugins));
     jobs.sort_by_key(|job| job.declaration.name);
     jobs
@@ -206,7 +206,7 @@ pub fn available_jobs(state: &State) -> Vec<&'static Job> {
 /// The job of this name among [`available_jobs`].
 pub fn find_available_job(state: &State, name: &str) -> Option<&'static Job> {
     let built_in = find_job(name).filter(|job| job.declaration.since_level <= state.feature_level);
-    built_in.or_else(|| plugin_declarations::find_plugin_job(&state.config, name))
+    built_in.or_else(|| plugin_job_definitions::find_plugin_job(&state.config, name))
 }
 
 /// Finds the definition that a scheduled job must run with. For a plug-in's job, that is the
@@ -225,7 +225,7 @@ pub fn definition_for_scheduled_job(
         let gone = || JobError::Indeterminate("this version has no such job any more".to_owned());
         return find_public_or_internal_job(name).ok_or_else(gone);
     };
-    let found = plugin_declarations::find_plugin_job(state.base_config_of(live), name);
+    let found = plugin_job_definitions::find_plugin_job(state.base_config_of(live), name);
     let is_admitted =
         |job: &&Job| job.declaration.plugin.is_some_and(|own| own.plugin == *admitted);
     // If the job's changes conflicted after its program had run, the job is planned again on a
@@ -233,7 +233,7 @@ pub fn definition_for_scheduled_job(
     // version that ran.
     let has_run = !live.commands.is_empty();
     let rebased =
-        || plugin_declarations::find_job_by_plugin_version(admitted, name).filter(|_| has_run);
+        || plugin_job_definitions::find_job_by_plugin_version(admitted, name).filter(|_| has_run);
     found.filter(is_admitted).or_else(rebased).ok_or_else(|| {
         let plugin = &admitted.name;
         JobError::Conflict(format!("the plug-in {plugin} has changed since the call; call again"))
@@ -265,7 +265,7 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
 /// permits must cover.
 pub fn rights_with_permit_scope(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     declaration: &JobDeclaration,
     params: &Params,
 ) -> RequiredJobRights {

@@ -5,12 +5,12 @@
 use crate::{JobError, Run};
 use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseFailoverStepProposal};
 use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 const TIMEOUT_DEFAULT_S: u64 = 600;
 const POLL_INTERVAL_MS: u64 = 50;
 
-pub(crate) struct DatabaseHandle<'a> {
+pub(crate) struct JobDatabaseHandle<'a> {
     pub run: &'a Run,
     pub name: String,
     pub id: String,
@@ -18,18 +18,23 @@ pub(crate) struct DatabaseHandle<'a> {
     timeout_s: u64,
 }
 
-impl<'a> DatabaseHandle<'a> {
-    pub(crate) fn new(run: &'a Run, database: &ResolvedDatabase) -> DatabaseHandle<'a> {
+impl<'a> JobDatabaseHandle<'a> {
+    pub(crate) fn new(run: &'a Run, database: &ResolvedDatabase) -> JobDatabaseHandle<'a> {
         let name = database.name.clone();
-        DatabaseHandle { run, name, id: database.config.id.clone(), timeout_s: TIMEOUT_DEFAULT_S }
+        JobDatabaseHandle {
+            run,
+            name,
+            id: database.config.id.clone(),
+            timeout_s: TIMEOUT_DEFAULT_S,
+        }
     }
 
-    pub(crate) fn with_timeout_s(self, timeout_s: u64) -> DatabaseHandle<'a> {
-        DatabaseHandle { timeout_s, ..self }
+    pub(crate) fn with_timeout_s(self, timeout_s: u64) -> JobDatabaseHandle<'a> {
+        JobDatabaseHandle { timeout_s, ..self }
     }
 
     /// Takes the timeout from the job's parameter `timeout`. 0 means the default.
-    pub(crate) fn with_timeout_param(self) -> DatabaseHandle<'a> {
+    pub(crate) fn with_timeout_param(self) -> JobDatabaseHandle<'a> {
         let given_s = self.run.int_param("timeout").map(i64::unsigned_abs);
         let timeout_s = given_s.filter(|seconds| *seconds > 0).unwrap_or(self.timeout_s);
         self.with_timeout_s(timeout_s)
@@ -37,7 +42,7 @@ impl<'a> DatabaseHandle<'a> {
 
     /// Returns the database's current configuration and the status of its instances. Fails if the
     /// database was deleted.
-    pub(crate) async fn health(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    pub(crate) async fn health(&self) -> Result<DatabaseHealthView, JobError> {
         let health = self.run.environment().databases().health(self.name.clone()).await;
         let health = health.filter(|health| health.database.config.id == self.id);
         health.ok_or_else(|| JobError::Conflict(format!("{} was deleted meanwhile", self.name)))
@@ -60,7 +65,7 @@ impl<'a> DatabaseHandle<'a> {
     }
 
     /// The database's problems, or else the role of each instance.
-    pub(crate) fn describe_health(&self, health: &DatabaseWithInstanceStatuses) -> String {
+    pub(crate) fn describe_health(&self, health: &DatabaseHealthView) -> String {
         let state = self.run.environment().latest_state();
         let problems = health.problems(&state);
         if problems.is_empty() {
@@ -75,8 +80,8 @@ impl<'a> DatabaseHandle<'a> {
     pub(crate) async fn wait_until(
         &self,
         goal: &str,
-        is_done: impl Fn(&DatabaseWithInstanceStatuses) -> Result<bool, JobError>,
-    ) -> Result<DatabaseWithInstanceStatuses, JobError> {
+        is_done: impl Fn(&DatabaseHealthView) -> Result<bool, JobError>,
+    ) -> Result<DatabaseHealthView, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + self.timeout_s * 1_000_000;
         let mut reported = String::new();
@@ -105,7 +110,7 @@ impl<'a> DatabaseHandle<'a> {
 /// Fails with a conflict unless the database's `running` setting has this value. A waiting job uses
 /// this to detect that another job has started or stopped the database.
 pub(crate) fn ensure_desired_run_state(
-    health: &DatabaseWithInstanceStatuses,
+    health: &DatabaseHealthView,
     running: bool,
 ) -> Result<(), JobError> {
     if health.database.config.running == running {
@@ -116,9 +121,7 @@ pub(crate) fn ensure_desired_run_state(
 }
 
 /// Whether the database takes writes. Fails if another job has stopped it.
-pub(crate) fn database_accepts_writes(
-    health: &DatabaseWithInstanceStatuses,
-) -> Result<bool, JobError> {
+pub(crate) fn database_accepts_writes(health: &DatabaseHealthView) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
     // Ignore a primary's status that predates the current configuration. That primary may still be
     // about to stop because of an earlier `db_stop`.
@@ -128,7 +131,7 @@ pub(crate) fn database_accepts_writes(
 
 /// Like [`database_accepts_writes`], but a primary that is read-only for lack of disk space counts
 /// too.
-pub(crate) fn has_serving_primary(health: &DatabaseWithInstanceStatuses) -> Result<bool, JobError> {
+pub(crate) fn has_serving_primary(health: &DatabaseHealthView) -> Result<bool, JobError> {
     Ok(database_accepts_writes(health)? || health.is_primary_disk_full())
 }
 

@@ -3,14 +3,14 @@
 //! A switchover is a restart of the primary. The primary shuts down cleanly, so its standbys have
 //! all of its WAL, and the preferred one wins the election that follows.
 
-use crate::database_handle::{DatabaseHandle, ensure_desired_run_state, has_serving_primary};
+use crate::database_handle::{JobDatabaseHandle, ensure_desired_run_state, has_serving_primary};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 /// Seconds that a job waits for a standby to catch up or for an election to end. A forced job also
 /// waits at most this long for a switchover.
@@ -42,7 +42,7 @@ pub(crate) struct PostgresRestartResult {
 
 impl PostgresRestartRequest {
     pub(crate) fn new(
-        health: &DatabaseWithInstanceStatuses,
+        health: &DatabaseHealthView,
         node: u32,
         prefer: Option<u32>,
     ) -> PostgresRestartRequest {
@@ -59,7 +59,7 @@ impl PostgresRestartRequest {
     /// Requests the restart, and waits until the database takes writes and the instance is back.
     pub(crate) async fn run(
         self,
-        database: &DatabaseHandle<'_>,
+        database: &JobDatabaseHandle<'_>,
     ) -> Result<PostgresRestartResult, JobError> {
         let PostgresRestartRequest { node, prefer, number, .. } = self;
         let run = database.run;
@@ -77,13 +77,13 @@ impl PostgresRestartRequest {
         Ok(PostgresRestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
-    fn start_error(&self, health: &DatabaseWithInstanceStatuses) -> Option<String> {
+    fn start_error(&self, health: &DatabaseHealthView) -> Option<String> {
         let status = health.status(self.node).filter(|status| status.restart == self.number)?;
         (status.role == PostgresInstanceRole::Failed)
             .then(|| status.error.clone().unwrap_or_default())
     }
 
-    fn has_ended(&self, health: &DatabaseWithInstanceStatuses) -> Result<bool, JobError> {
+    fn has_ended(&self, health: &DatabaseHealthView) -> Result<bool, JobError> {
         ensure_desired_run_state(health, true)?;
         let Some(state) = &health.database.failover else { return Ok(false) };
         if state.restart_count(self.node) < self.number {
@@ -111,7 +111,7 @@ impl PostgresRestartRequest {
     }
 
     /// Runs a switchover. Returns the new primary, and fails if the old one stays.
-    async fn switch_over(self, database: &DatabaseHandle<'_>) -> Result<u32, JobError> {
+    async fn switch_over(self, database: &JobDatabaseHandle<'_>) -> Result<u32, JobError> {
         let name = &database.name;
         let old = database.node_name(self.node);
         let result = self.run(database).await?;
@@ -129,7 +129,7 @@ impl PostgresRestartRequest {
     /// it. Fails unless the preferred standby becomes the primary.
     pub(crate) async fn switch_over_to_preferred_standby(
         self,
-        database: &DatabaseHandle<'_>,
+        database: &JobDatabaseHandle<'_>,
     ) -> Result<(), JobError> {
         let switchover = self.switch_over(database);
         let winner = database.run.memoize_across_reruns("winner", switchover).await?;
@@ -143,7 +143,7 @@ impl PostgresRestartRequest {
 
 /// The reason why a database would take no writes while `node` is down, even after a switchover.
 fn reason_writes_would_stop(
-    health: &DatabaseWithInstanceStatuses,
+    health: &DatabaseHealthView,
     node: u32,
     node_name: &str,
 ) -> Option<String> {
@@ -181,7 +181,7 @@ pub(crate) struct NodeDatabaseEvacuation<'a> {
 }
 
 impl NodeDatabaseEvacuation<'_> {
-    fn affected_database_handles(&self) -> Vec<DatabaseHandle<'_>> {
+    fn affected_database_handles(&self) -> Vec<JobDatabaseHandle<'_>> {
         let state = self.run.environment().latest_state();
         // Skip all databases until the cluster's feature level supports switchovers. A node with an
         // older version could not read a switchover's raft log entry.
@@ -190,15 +190,15 @@ impl NodeDatabaseEvacuation<'_> {
         }
         let mut databases = database_config::databases(&state);
         databases.retain(|_, one| one.config.running && one.instance_nodes().contains(&self.node));
-        databases.values().map(|database| DatabaseHandle::new(self.run, database)).collect()
+        databases.values().map(|database| JobDatabaseHandle::new(self.run, database)).collect()
     }
 
-    fn is_primary(&self, health: &DatabaseWithInstanceStatuses) -> bool {
+    fn is_primary(&self, health: &DatabaseHealthView) -> bool {
         health.primary().is_some_and(|(primary, _)| primary == self.node)
     }
 
     /// The standbys to switch over to. Empty unless the node is the primary.
-    fn switchover_targets(&self, health: &DatabaseWithInstanceStatuses) -> Vec<u32> {
+    fn switchover_targets(&self, health: &DatabaseHealthView) -> Vec<u32> {
         let is_settled =
             has_serving_primary(health) == Ok(true) && !health.database.is_held_after_recovery();
         if self.is_primary(health) && is_settled {
@@ -207,7 +207,7 @@ impl NodeDatabaseEvacuation<'_> {
         Vec::new()
     }
 
-    fn refusal_reason(&self, health: &DatabaseWithInstanceStatuses) -> Option<String> {
+    fn refusal_reason(&self, health: &DatabaseHealthView) -> Option<String> {
         let stays_primary = self.is_primary(health) && self.switchover_targets(health).is_empty();
         if !self.stops_instances && !stays_primary {
             return None;
@@ -220,8 +220,8 @@ impl NodeDatabaseEvacuation<'_> {
     /// standby that is catching up. Returns the database's current health.
     async fn check_database_stays_writable(
         &self,
-        database: &DatabaseHandle<'_>,
-    ) -> Result<DatabaseWithInstanceStatuses, JobError> {
+        database: &JobDatabaseHandle<'_>,
+    ) -> Result<DatabaseHealthView, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
         loop {

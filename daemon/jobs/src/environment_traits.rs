@@ -16,15 +16,15 @@ use std::sync::Arc;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
-use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
+use tiebeam_core::device_action::DeviceCommandExecutionFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
-use tiebeam_databases::volume_node_requests::VolumeNodeRequest;
-use tiebeam_devices::action_request::PreparedDeviceRequest;
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
+use tiebeam_devices::probe_action_request::PreparedDeviceRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_proto::plugin::{PluginManifest, PluginResultFile};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -33,7 +33,7 @@ use tiebeam_proto::timeline::Seen;
 
 /// A request to run a command on a node.
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
-pub struct CommandRequest {
+pub struct JobOsCommandRequest {
     /// The key that identifies the command, such as `run-n12` or `restart-n11`. The key must be
     /// unique within the job. It must not come from a counter, because a rerun of the job function
     /// must produce the same key.
@@ -73,7 +73,7 @@ pub struct CommandRequest {
     pub act: Option<Box<PreparedDeviceRequest>>,
     /// An operation on a data volume to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume: Option<Box<VolumeNodeRequest>>,
+    pub volume: Option<Box<DatabaseNodeRequest>>,
     /// The plug-in that `argv` belongs to, if any. The node unpacks the plug-in's archive and runs
     /// `argv` in a sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,7 +85,7 @@ pub struct CommandRequest {
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
     #[serde(skip)]
-    pub terms: DeviceCommandStopAndPermitFlags,
+    pub terms: DeviceCommandExecutionFlags,
 }
 
 /// A request to run a plug-in's program once. The executing node adds its own name and the
@@ -122,7 +122,7 @@ const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// A number with up to this many digits, such as a port, is not treated as a secret.
 const NUMBER_DIGITS_MAX: usize = 5;
 
-impl CommandRequest {
+impl JobOsCommandRequest {
     /// The values of the variables that are redacted from the command's output.
     pub fn secret_env_values(&self) -> impl Iterator<Item = &str> {
         let others = self.env.iter().filter(|(name, _)| !self.env_public.contains(name));
@@ -170,7 +170,7 @@ pub struct ValidatedTlsCertificateChain {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct CertificateCheckRequest {
+pub struct ServerCertificateValidationRequest {
     /// The private key, PEM.
     pub key: String,
     /// The certificate or chain, PEM.
@@ -269,13 +269,13 @@ pub trait JobEnvironment: Send + Sync {
     /// Hashing, encryption and certificates.
     fn secrets(&self) -> &dyn CryptoOperationsForJobs;
     /// Access to archived jobs and old config revisions.
-    fn history(&self) -> &dyn HistoryAccess;
+    fn history(&self) -> &dyn HistoryAccessForJobs;
     /// Access to the cluster's nodes and their status, as seen from the master.
-    fn cluster(&self) -> &dyn ClusterAccess;
+    fn cluster(&self) -> &dyn ClusterAccessForJobs;
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    fn devices(&self) -> &dyn ProbeAndImageStoreAccess;
+    fn devices(&self) -> &dyn DeviceAccessForJobs;
     /// Access to the databases' statuses and failover state.
-    fn databases(&self) -> &dyn DatabaseAccess;
+    fn databases(&self) -> &dyn DatabaseAccessForJobs;
     /// Access to the bytes of the buckets' files.
     fn files(&self) -> &dyn ReplicatedFileAccessForJobs;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
@@ -283,7 +283,7 @@ pub trait JobEnvironment: Send + Sync {
     /// instead, which tracks the requested keys.
     fn run_command(
         &self,
-        request: CommandRequest,
+        request: JobOsCommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
     /// Returns the structured result that the program of the finished command `key` wrote, such as
     /// a plug-in's output and config patch. The result is empty if the program wrote none.
@@ -368,7 +368,7 @@ pub trait CryptoOperationsForJobs: Send + Sync {
     /// Checks a certificate before it is used.
     fn check_certificate(
         &self,
-        offer: &CertificateCheckRequest,
+        offer: &ServerCertificateValidationRequest,
     ) -> Result<ValidatedTlsCertificateChain, JobError>;
     /// The certificates in use: those of the client port, of this node and of the cluster's CA.
     fn certificates(&self) -> Value;
@@ -377,7 +377,7 @@ pub trait CryptoOperationsForJobs: Send + Sync {
 }
 
 /// Access to archived jobs and old config revisions.
-pub trait HistoryAccess: Send + Sync {
+pub trait HistoryAccessForJobs: Send + Sync {
     /// The record of the job that created this config revision. `None` for a cluster's first
     /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
@@ -402,7 +402,7 @@ pub trait HistoryAccess: Send + Sync {
 }
 
 /// Access to the cluster's nodes and their status, as seen from the master.
-pub trait ClusterAccess: Send + Sync {
+pub trait ClusterAccessForJobs: Send + Sync {
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
     /// The facts of a live node: version, applied index, uptime, load, disk, …
@@ -454,7 +454,7 @@ pub trait ClusterAccess: Send + Sync {
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
 /// nothing to the raft log.
-pub trait ProbeAndImageStoreAccess: Send + Sync {
+pub trait DeviceAccessForJobs: Send + Sync {
     /// Asks a node to probe devices.
     fn send_probe_request(
         &self,
@@ -470,14 +470,14 @@ pub trait ProbeAndImageStoreAccess: Send + Sync {
 }
 
 /// Access to the databases' statuses and failover state.
-pub trait DatabaseAccess: Send + Sync {
+pub trait DatabaseAccessForJobs: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
-    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseWithInstanceStatuses>>;
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>>;
     /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
     fn query_volume_on_node(
         &self,
         node: u32,
-        request: VolumeNodeRequest,
+        request: DatabaseNodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
     /// Writes a failover step to the log, and waits until it is applied or refused.
     fn propose_failover_step(

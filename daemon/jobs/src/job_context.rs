@@ -1,22 +1,23 @@
 //! The context of a job function: its parameters, a transaction on the configuration, and the
 //! [`JobEnvironment`].
 
-use crate::environment_traits::{ChildJobRequest, CommandRequest, JobEnvironment};
+use crate::environment_traits::{ChildJobRequest, JobEnvironment, JobOsCommandRequest};
 use crate::environment_traits::{
-    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock, ProbeAndImageStoreAccess,
+    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, HistoryAccessForJobs,
+    JobClock,
 };
 use crate::error::JobError;
-use crate::reader::HistoryReader;
+use crate::reader::JobHistoryReader;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::config_transaction::ConfigTransaction;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::raft_proposal::{DerivedSecretRef, JobReadsWritesAndOutput, PlannedStateWrite};
+use tiebeam_core::raft_proposal::{JobFunctionResult, JobOutputSecretRef, PlannedStateWrite};
 use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, find_irreversible_effect};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
@@ -26,10 +27,10 @@ use tiebeam_proto::record::{Change, CommandRecord};
 /// The context of one execution of a job function. A clone is another handle to the same execution.
 #[derive(Clone)]
 pub struct Run {
-    shared: Arc<RunInner>,
+    shared: Arc<JobRunSharedState>,
 }
 
-struct RunInner {
+struct JobRunSharedState {
     caller: String,
     params: Params,
     draft: Mutex<ConfigTransaction>,
@@ -49,7 +50,9 @@ impl Run {
     ) -> Run {
         let draft = Mutex::new(ConfigTransaction::new(base));
         let requested = Mutex::default();
-        Run { shared: Arc::new(RunInner { caller, params, draft, requested, environment }) }
+        Run {
+            shared: Arc::new(JobRunSharedState { caller, params, draft, requested, environment }),
+        }
     }
 
     fn lock_config_draft(&self) -> MutexGuard<'_, ConfigTransaction> {
@@ -66,11 +69,8 @@ impl Run {
     }
 
     /// The caller together with the current time, for permission checks.
-    pub fn caller_and_time(&self) -> CallingUserAndTime<'_> {
-        CallingUserAndTime {
-            user: self.caller(),
-            now: self.environment().clock().now_for_expiry_checks(),
-        }
+    pub fn caller_and_time(&self) -> JobCaller<'_> {
+        JobCaller { user: self.caller(), now: self.environment().clock().now_for_expiry_checks() }
     }
 
     /// The caller's visibility rights, which determine the jobs that the caller may see.
@@ -85,7 +85,7 @@ impl Run {
     /// Runs a job function that scans the history, on a thread where it may block.
     pub fn run_history_scan(
         self,
-        function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
+        function: fn(&Run, &dyn JobHistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
         let environment = self.shared.environment.clone();
         environment.history().read_history(Box::new(move |history| function(&self, history)))
@@ -192,17 +192,17 @@ impl Run {
     }
 
     /// Access to archived jobs and old config revisions.
-    pub fn history(&self) -> &dyn HistoryAccess {
+    pub fn history(&self) -> &dyn HistoryAccessForJobs {
         self.environment().history()
     }
 
     /// Access to the cluster's nodes and their status, as seen from the master.
-    pub fn cluster(&self) -> &dyn ClusterAccess {
+    pub fn cluster(&self) -> &dyn ClusterAccessForJobs {
         self.environment().cluster()
     }
 
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    pub fn probe_and_image_access(&self) -> &dyn ProbeAndImageStoreAccess {
+    pub fn probe_and_image_access(&self) -> &dyn DeviceAccessForJobs {
         self.environment().devices()
     }
 
@@ -339,7 +339,7 @@ impl Run {
         form: Option<String>,
     ) -> String {
         let derived = self.environment().secrets().derive(purpose, subject);
-        self.lock_config_draft().add_derived_secret(DerivedSecretRef {
+        self.lock_config_draft().add_derived_secret(JobOutputSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
             subject: subject.to_owned(),
@@ -352,7 +352,7 @@ impl Run {
     /// Runs a command on a node and waits until it finishes.
     pub fn run_command(
         &self,
-        request: CommandRequest,
+        request: JobOsCommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         self.lock_requested_command_keys().insert(request.key.clone());
         self.shared.environment.run_command(request)
@@ -394,11 +394,7 @@ impl Run {
 
     /// Converts the job's pending changes and its result into a `Plan` that can be committed. With
     /// `dry_run`, the plan contains the diff but no writes.
-    pub fn into_plan(
-        self,
-        result: Result<Value, JobError>,
-        dry_run: bool,
-    ) -> JobReadsWritesAndOutput {
+    pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> JobFunctionResult {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {
             Outcome::Ok | Outcome::Failed => self.check_all_commands_replayed().and(result),
@@ -412,13 +408,13 @@ impl Run {
         match validated {
             Err(error) => {
                 let output = error.partial_output().cloned().map(Arc::new);
-                JobReadsWritesAndOutput {
+                JobFunctionResult {
                     output,
                     ..draft.into_failed_plan(error.outcome(), error.to_string())
                 }
             }
             Ok(output) if dry_run && self.is_action_dry_run() && !output.is_null() => {
-                JobReadsWritesAndOutput { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
+                JobFunctionResult { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
             }
             Ok(_) if dry_run => dry_run_plan(&draft),
             Ok(output) => draft.into_ok_plan((!output.is_null()).then_some(output)),
@@ -426,7 +422,7 @@ impl Run {
     }
 }
 
-fn dry_run_plan(draft: &ConfigTransaction) -> JobReadsWritesAndOutput {
+fn dry_run_plan(draft: &ConfigTransaction) -> JobFunctionResult {
     let changes = draft.changes();
     let mut plan = json!({
         "base_revision": draft.base_state().revision,
@@ -445,7 +441,7 @@ fn dry_run_plan(draft: &ConfigTransaction) -> JobReadsWritesAndOutput {
     {
         plan[IRREVERSIBLE_KEY] = json!(what);
     }
-    JobReadsWritesAndOutput {
+    JobFunctionResult {
         writes: Vec::new(),
         member: None,
         derived: Vec::new(),

@@ -1,13 +1,13 @@
 //! Calls a job's function. For an act (a job that acts on nodes or devices), a dry run also records
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
-use crate::plugin_run;
+use crate::plugin_job_execution;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
+use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_core::saved_plans::PlanFingerprint;
+use tiebeam_core::saved_plans::DryRunPlanFingerprint;
 use tiebeam_proto::Kind;
 
 /// Runs the job, and returns its outcome and the changes that it would make.
@@ -15,7 +15,7 @@ pub async fn run_job_and_build_commit_plan(
     job: &Job,
     run: Run,
     dry_run: bool,
-) -> JobReadsWritesAndOutput {
+) -> JobFunctionResult {
     let saves_targets = dry_run
         && job.declaration.kind == Kind::Act
         && run.state().feature_level >= feature_level::CHANGE_CONTROL;
@@ -41,14 +41,14 @@ pub async fn run_job_and_build_commit_plan(
 
 async fn call_job_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
     match job.declaration.plugin {
-        Some(installed) => plugin_run::run_plugin_job(run, installed, dry_run).await,
+        Some(installed) => plugin_job_execution::run_plugin_job(run, installed, dry_run).await,
         None => (job.run)(run.clone()).await,
     }
 }
 
 fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
     if let Some(installed) = job.declaration.plugin {
-        return plugin_run::plugin_job_targets(run, installed);
+        return plugin_job_execution::plugin_job_targets(run, installed);
     }
     Ok((job.declaration.targets)(&run.state(), run.caller_and_time(), run.params())?)
 }
@@ -64,5 +64,6 @@ fn check_targets_match_dry_run(job: &Job, run: &Run) -> Result<(), JobError> {
     let Some(plan) = plan else { return Ok(()) };
     let targets = resolve_targets(job, run)
         .map_err(|why| JobError::Conflict(plan.stale_plan_message(&why.to_string())))?;
-    plan.check_unchanged(&PlanFingerprint::from_job_targets(&targets)).map_err(JobError::Conflict)
+    plan.check_unchanged(&DryRunPlanFingerprint::from_job_targets(&targets))
+        .map_err(JobError::Conflict)
 }

@@ -11,13 +11,14 @@
 //! nodes. `future_job_names` lists the names of future jobs. Groups are meant to be independent of
 //! each other, although `firmware` and `storage` build on `devices`.
 
-mod app_section_writes;
-mod backup_stores;
+mod app_config_writes;
+mod backup_store_lookup;
 mod catalogue;
 mod certificates;
 mod cluster;
+mod config_path_permits;
 mod configuration;
-mod data_volumes;
+mod data_volume_access;
 mod database;
 mod database_handle;
 mod database_switchover;
@@ -29,20 +30,19 @@ mod files;
 mod firmware;
 pub mod future_job_names;
 mod history;
+pub mod job_affected_resources;
 pub mod job_context;
 mod job_definition;
 mod job_execution;
-pub mod job_subject;
 mod job_summary;
 mod jobs;
 mod node_batches;
 mod node_selector;
 mod nodes;
-mod path_permits;
-pub mod plan_lookup;
-mod plugin_declarations;
-mod plugin_run;
+mod plugin_job_definitions;
+mod plugin_job_execution;
 mod plugins;
+pub mod saved_plan_records;
 pub mod schedules;
 mod storage;
 pub mod templates;
@@ -53,7 +53,7 @@ pub use catalogue::{
     find_job, find_public_or_internal_job, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
-pub use environment_traits::{CommandRequest, JobEnvironment};
+pub use environment_traits::{JobEnvironment, JobOsCommandRequest};
 pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;

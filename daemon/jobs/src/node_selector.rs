@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::RpcError;
 
@@ -64,7 +64,7 @@ pub(crate) fn job_targets_from_nodes(
 /// [`select_unsuspended_nodes`] does.
 pub(crate) fn unsuspended_node_targets(
     state: &State,
-    _: CallingUserAndTime<'_>,
+    _: JobCaller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let mut targets = job_targets_from_nodes(state, params, "nodes")?;

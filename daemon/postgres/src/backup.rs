@@ -3,8 +3,8 @@
 use crate::backup_listing::list_backups;
 use crate::format_path_error;
 use crate::instance_directory::SOCKETS;
-use crate::pgbackrest::{PgBackRest, parse_last_error, run_pgbackrest};
-use crate::programs::{PostgresPrograms, run_checked_for_stdout};
+use crate::pgbackrest::{PgBackRestRunner, parse_last_error, run_pgbackrest};
+use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::psql_session::local_psql_command;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
-use tiebeam_databases::backup_requests::{DatabaseBackupOptions, LocalPostgresInstance};
+use tiebeam_databases::backup_upgrade_node_requests::{
+    DatabaseBackupOptions, LocalPostgresInstanceRef,
+};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
-use tiebeam_databases::wal_archive::WalSegment;
+use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// The file in an instance's directory with the percentage that the running backup has copied.
 pub(crate) const PROGRESS_FILE: &str = "backup.progress";
@@ -30,7 +32,7 @@ pub(crate) struct LocalPostgresPrimary {
     root: PathBuf,
     sockets: PathBuf,
     port: u16,
-    programs: PostgresPrograms,
+    programs: PostgresBinDirectory,
 }
 
 /// The time and WAL segment of a dummy commit. With synchronous replication, a standby has
@@ -45,18 +47,23 @@ impl LocalPostgresPrimary {
     pub(crate) fn find(
         settings: &DatabaseNodeSettings,
         (disk, volume): (&Path, &str),
-        instance: &LocalPostgresInstance,
+        instance: &LocalPostgresInstanceRef,
     ) -> Result<LocalPostgresPrimary, String> {
         let root = disk.join(volume).join(&instance.directory);
         Ok(LocalPostgresPrimary {
             root: root.canonicalize().map_err(format_path_error("find", &root))?,
             sockets: disk.join(SOCKETS),
             port: instance.port,
-            programs: PostgresPrograms::find(settings, instance.version)?,
+            programs: PostgresBinDirectory::find(settings, instance.version)?,
         })
     }
 
-    fn pgbackrest_command(&self, pgbackrest: &PgBackRest, verb: &str, archive: &str) -> Command {
+    fn pgbackrest_command(
+        &self,
+        pgbackrest: &PgBackRestRunner,
+        verb: &str,
+        archive: &str,
+    ) -> Command {
         let mut command = pgbackrest.stanza_command(verb, archive);
         command.arg(format!("--pg1-path={}", self.root.join("data").display()));
         command.arg(format!("--pg1-socket-path={}", self.sockets.display()));
@@ -103,7 +110,7 @@ impl LocalPostgresPrimary {
 
     pub(crate) fn create_stanza(
         &self,
-        pgbackrest: &PgBackRest,
+        pgbackrest: &PgBackRestRunner,
         archive: &str,
     ) -> Result<(), String> {
         list_backups(pgbackrest)?;
@@ -148,7 +155,7 @@ impl LocalPostgresPrimary {
     /// Makes a backup, and removes those that have expired.
     pub(crate) fn back_up(
         &self,
-        pgbackrest: &PgBackRest,
+        pgbackrest: &PgBackRestRunner,
         options: &DatabaseBackupOptions,
     ) -> Result<DatabaseBackupCatalogEntry, String> {
         let archive = &options.archive;
@@ -211,7 +218,7 @@ fn parse_progress_percent(line: &str) -> Option<&str> {
 
 /// Sets one pgBackRest annotation on a backup. `note` has the form `key=value`.
 pub(crate) fn set_backup_annotation(
-    pgbackrest: &PgBackRest,
+    pgbackrest: &PgBackRestRunner,
     (archive, label): (&str, &str),
     note: &str,
 ) -> Result<(), String> {
@@ -223,7 +230,7 @@ pub(crate) fn set_backup_annotation(
 /// Removes backups, and the WAL that no other backup needs. If no backup remains, the entire
 /// archive (pgBackRest stanza) is deleted.
 pub(crate) fn remove_backups(
-    pgbackrest: &PgBackRest,
+    pgbackrest: &PgBackRestRunner,
     listing: &DatabaseBackupListing,
     archive: &str,
     labels: &[String],

@@ -3,7 +3,7 @@
 //! Tiebeam stores its own metadata about a backup as pgBackRest annotations. Any cluster with
 //! access to the store can therefore read it.
 
-use crate::pgbackrest::{PgBackRest, run_pgbackrest};
+use crate::pgbackrest::{PgBackRestRunner, run_pgbackrest};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::process::Command;
 use tiebeam_databases::backup_catalog::{
     BackupWalCoverage, DatabaseBackupCatalogEntry, DatabaseBackupListing,
 };
-use tiebeam_databases::wal_archive::WalSegment;
+use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// pgBackRest's status code for an archive (stanza) that cannot be read.
 const STATUS_ERROR: u32 = 99;
@@ -70,7 +70,7 @@ fn run_info_command(mut info: Command) -> Result<Vec<PgBackRestStanzaInfo>, Stri
 }
 
 /// The number of backups in an archive, including those that Tiebeam has not made.
-pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<usize, String> {
+pub(crate) fn count_backups(pgbackrest: &PgBackRestRunner, archive: &str) -> Result<usize, String> {
     match run_info_command(pgbackrest.stanza_command("info", archive))?.first() {
         Some(stanza) if stanza.status.code == STATUS_ERROR => Err(stanza_error(stanza)),
         stanza => Ok(stanza.map_or(0, |stanza| stanza.backup.len())),
@@ -79,7 +79,7 @@ pub(crate) fn count_backups(pgbackrest: &PgBackRest, archive: &str) -> Result<us
 
 /// Lists all backups in the backup store. Unreadable archives are noted in the listing. The call
 /// fails only if the entire store is unreadable.
-pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<DatabaseBackupListing, String> {
+pub(crate) fn list_backups(pgbackrest: &PgBackRestRunner) -> Result<DatabaseBackupListing, String> {
     pgbackrest.check_repository_directory()?;
     let stanzas = run_info_command(pgbackrest.command("info"))?;
     let mut listing = DatabaseBackupListing::default();
@@ -100,7 +100,7 @@ pub(crate) fn list_backups(pgbackrest: &PgBackRest) -> Result<DatabaseBackupList
 
 /// The time at which each segment of an archive was stored, by the segment's number.
 fn list_archived_segments(
-    pgbackrest: &PgBackRest,
+    pgbackrest: &PgBackRestRunner,
     archive: &str,
 ) -> Result<BTreeMap<u64, i64>, String> {
     let mut list = pgbackrest.command("repo-ls");
@@ -119,7 +119,7 @@ fn list_archived_segments(
 /// Sets `wal` on each backup of one database to the extent of the archived WAL that follows the
 /// backup.
 pub(crate) fn add_wal_coverage(
-    pgbackrest: &PgBackRest,
+    pgbackrest: &PgBackRestRunner,
     listing: &mut DatabaseBackupListing,
     database: &str,
 ) -> Result<(), String> {

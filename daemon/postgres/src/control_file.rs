@@ -1,7 +1,7 @@
 //! Reads an instance's control file: the state in which its server ended, and the limits that a
 //! standby must start with.
 
-use crate::programs::{PostgresPrograms, run_checked_for_stdout};
+use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -31,7 +31,7 @@ fn exceeds_configured_limit(
 impl PostgresControlFile {
     pub(crate) fn read(
         data: &Path,
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
     ) -> Result<PostgresControlFile, String> {
         run_checked_for_stdout(programs.command("pg_controldata").arg(data), "")
             .map(PostgresControlFile)

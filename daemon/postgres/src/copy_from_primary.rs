@@ -3,7 +3,7 @@
 
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::psql_session::SESSION_OPTIONS;
 use crate::{format_path_error, server_config, server_log};
 use nix::sys::signal::Signal;
@@ -41,7 +41,7 @@ impl PrimaryReadyForResyncCheck {
     pub(crate) fn start_if_idle(
         &mut self,
         directory: &PostgresInstanceDirectory,
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
         input: &PostgresAgentDesiredStateMessage,
     ) {
         if self.running.is_some() || self.started.is_some_and(|at| at.elapsed() < CHECK_PAUSE) {
@@ -99,7 +99,7 @@ impl StandbyResyncFailure {
 /// Resynchronizes a stopped instance from the current primary, with `pg_rewind` or `pg_basebackup`.
 pub(crate) struct StandbyResync<'a> {
     pub directory: &'a PostgresInstanceDirectory,
-    pub programs: &'a PostgresPrograms,
+    pub programs: &'a PostgresBinDirectory,
     pub input: &'a PostgresAgentDesiredStateMessage,
 }
 

@@ -8,7 +8,7 @@
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::server_config;
 
 /// The states in `pg_controldata` of a server that was a primary when it ended uncleanly.
@@ -29,7 +29,7 @@ pub(crate) fn is_needed(
 /// ignored, because the subsequent start as a standby replays the WAL again and reports any error.
 pub(crate) fn run(
     directory: &PostgresInstanceDirectory,
-    programs: &PostgresPrograms,
+    programs: &PostgresBinDirectory,
     pipes: &mut PostgresAgentStdioChannels,
 ) {
     let _ = std::fs::remove_file(directory.data.join("postmaster.pid"));

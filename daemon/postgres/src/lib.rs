@@ -12,9 +12,10 @@ mod backup_listing;
 mod control_file;
 mod copy_from_primary;
 mod crash_recovery;
-mod create_instance;
+mod database_admin_operations;
 mod database_os_user;
 mod disk_monitor;
+mod initial_data_directory;
 mod instance_directory;
 mod major_upgrade;
 mod parameter_checks;
@@ -26,14 +27,13 @@ mod server_config;
 mod server_log;
 mod server_process;
 mod timeline_files;
-mod volume_request_handler;
 mod wal_archiver;
 
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
-use tiebeam_databases::backup_requests::BackupRepositoryConnection;
-use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
+use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
+use tiebeam_databases::database_node_requests::{DatabaseNodeRequest, DatabaseNodeSettings};
 
 /// The first argument of `tiebeamd` that selects this program.
 pub const SUBCOMMAND: &str = "postgres";
@@ -42,11 +42,11 @@ pub const REQUEST: &str = "request";
 
 /// The JSON that the daemon writes to this process's standard input in the mode [`REQUEST`].
 #[derive(Serialize, Deserialize)]
-pub struct PostgresHelperInput {
+pub struct PostgresHelperProcessRequest {
     pub settings: DatabaseNodeSettings,
     /// The address on which the node's instances listen.
     pub listen: std::net::IpAddr,
-    pub request: VolumeNodeRequest,
+    pub request: DatabaseNodeRequest,
     /// The backup store (remote volume) to use, if the request needs one.
     #[serde(default)]
     pub store: Option<BackupRepositoryConnection>,
@@ -68,7 +68,7 @@ pub fn main() -> ExitCode {
     let _ = std::env::set_current_dir("/");
     let result = match std::env::args().nth(2).as_deref() {
         Some(AGENT) => agent::run_agent(),
-        Some(REQUEST) => volume_request_handler::run_request(),
+        Some(REQUEST) => database_admin_operations::run_request(),
         _ => Err("only the daemon starts this program".to_owned()),
     };
     match result {

@@ -3,15 +3,15 @@
 //! The old data directory stays usable, whether or not the upgrade succeeds.
 
 use crate::control_file::PostgresControlFile;
-use crate::create_instance::initdb;
+use crate::initial_data_directory::initdb;
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::programs::{PostgresPrograms, run_and_capture, shell_quote_path};
+use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
 use crate::{format_path_error, server_config};
 use std::fs;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
+use tiebeam_databases::backup_upgrade_node_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
 /// The port of the temporary new-version server that `pg_upgrade` starts. It only forms the name of
 /// a unix socket in a private directory, so it cannot conflict with another server.
@@ -21,8 +21,8 @@ pub(crate) struct PostgresMajorUpgrade<'a> {
     options: &'a PgUpgradeOptions,
     /// The instance's directory.
     root: PathBuf,
-    old_programs: PostgresPrograms,
-    new_programs: PostgresPrograms,
+    old_programs: PostgresBinDirectory,
+    new_programs: PostgresBinDirectory,
 }
 
 impl<'a> PostgresMajorUpgrade<'a> {
@@ -34,8 +34,8 @@ impl<'a> PostgresMajorUpgrade<'a> {
         Ok(PostgresMajorUpgrade {
             options,
             root: volume.join(&options.instance.directory),
-            old_programs: PostgresPrograms::find(settings, options.instance.version)?,
-            new_programs: PostgresPrograms::find(settings, options.seed.version)?,
+            old_programs: PostgresBinDirectory::find(settings, options.instance.version)?,
+            new_programs: PostgresBinDirectory::find(settings, options.seed.version)?,
         })
     }
 

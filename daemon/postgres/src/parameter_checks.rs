@@ -1,7 +1,7 @@
 //! Lets PostgreSQL check parameters before any instance gets them. No server is started.
 
 use crate::instance_directory::remove_tree;
-use crate::programs::{PostgresPrograms, run_checked_for_stdout};
+use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::{format_path_error, server_config};
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use tiebeam_databases::size_units::format_size;
 
 /// PostgreSQL's error for each parameter that it refuses.
 pub(crate) fn find_invalid_parameters(
-    programs: &PostgresPrograms,
+    programs: &PostgresBinDirectory,
     parameters: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let check = |(name, value): (&String, &String)| {
@@ -26,7 +26,7 @@ pub(crate) fn find_invalid_parameters(
 /// parameters, such as two limits that contradict each other. Returns `None` if it could start, or
 /// if it has no data yet.
 pub(crate) fn predict_start_error(
-    programs: &PostgresPrograms,
+    programs: &PostgresBinDirectory,
     instance: &Path,
     parameters: &BTreeMap<String, String>,
 ) -> Result<Option<String>, String> {
@@ -56,7 +56,7 @@ fn create_stub_data_directory(
     fs::write(scratch.join("postgresql.conf"), server_config::render_parameters(pairs))
 }
 
-fn shared_memory_error(programs: &PostgresPrograms, scratch: &Path) -> Option<String> {
+fn shared_memory_error(programs: &PostgresBinDirectory, scratch: &Path) -> Option<String> {
     let mut command = programs.command("postgres");
     command.args(["-C", "shared_memory_size", "-D"]).arg(scratch);
     let needed_bytes = match run_checked_for_stdout(&mut command, "") {

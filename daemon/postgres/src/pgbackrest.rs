@@ -8,8 +8,8 @@ use crate::programs::{command_with_clean_env, find_pgbackrest, run_and_capture};
 use crate::psql_session::SESSION_OPTIONS;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tiebeam_databases::backup_requests::BackupRepositoryConnection;
-use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
+use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
 /// The directory in a remote volume that holds all archives.
 const REPOSITORY: &str = "tiebeam-backups";
@@ -96,7 +96,7 @@ pub(crate) fn parse_last_error(output: &str) -> Option<String> {
 }
 
 /// pgBackRest with the options for one store.
-pub(crate) struct PgBackRest {
+pub(crate) struct PgBackRestRunner {
     pub program: PathBuf,
     options: PgBackRestOptions,
     /// The directory of the backup store, if its URL is `file://`.
@@ -104,11 +104,11 @@ pub(crate) struct PgBackRest {
     _private: tempfile::TempDir,
 }
 
-impl PgBackRest {
+impl PgBackRestRunner {
     pub(crate) fn new(
         settings: &DatabaseNodeSettings,
         store: &BackupRepositoryConnection,
-    ) -> Result<PgBackRest, String> {
+    ) -> Result<PgBackRestRunner, String> {
         let program = find_pgbackrest(settings)?;
         let private =
             tempfile::tempdir().map_err(format_path_error("write to", &std::env::temp_dir()))?;
@@ -120,7 +120,7 @@ impl PgBackRest {
         let processes = std::thread::available_parallelism().map_or(1, usize::from).min(4);
         options.push(("process-max", processes.to_string()));
         let directory = store.url.strip_prefix("file://").map(PathBuf::from);
-        Ok(PgBackRest { program, options, directory, _private: private })
+        Ok(PgBackRestRunner { program, options, directory, _private: private })
     }
 
     /// Fails if the directory of a `file://` backup store cannot be read. pgBackRest would report a

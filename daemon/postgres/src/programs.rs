@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use tiebeam_databases::volume_node_requests::{DatabaseNodeSettings, VERSION_MIN};
+use tiebeam_databases::database_node_requests::{DatabaseNodeSettings, VERSION_MIN};
 
 /// The directory with the programs of one major version.
 #[derive(Clone, Debug)]
-pub struct PostgresPrograms(PathBuf);
+pub struct PostgresBinDirectory(PathBuf);
 
 /// The directories that Debian's and Red Hat's packages use, and then `PATH`.
 fn default_bin_directories() -> Vec<PathBuf> {
@@ -21,14 +21,14 @@ fn default_bin_directories() -> Vec<PathBuf> {
 
 /// Finds the supported major versions of PostgreSQL that are installed on this machine. If several
 /// directories have the same version, the first one is used.
-pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, PostgresPrograms> {
+pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, PostgresBinDirectory> {
     let directories = match settings.programs.is_empty() {
         true => default_bin_directories(),
         false => settings.programs.clone(),
     };
     let mut versions = BTreeMap::new();
     for directory in directories.into_iter().filter(|path| path.join("initdb").is_file()) {
-        let programs = PostgresPrograms(directory);
+        let programs = PostgresBinDirectory(directory);
         if let Some(version) = programs.major_version().filter(|version| *version >= VERSION_MIN) {
             versions.entry(version).or_insert(programs);
         }
@@ -36,11 +36,11 @@ pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, Post
     versions
 }
 
-impl PostgresPrograms {
+impl PostgresBinDirectory {
     pub(crate) fn find(
         settings: &DatabaseNodeSettings,
         version: u32,
-    ) -> Result<PostgresPrograms, String> {
+    ) -> Result<PostgresBinDirectory, String> {
         installed_versions(settings).remove(&version).ok_or_else(|| {
             format!("PostgreSQL {version} is not installed: install it, or set databases.programs")
         })

@@ -5,7 +5,7 @@
 //! times the session is an ordinary connection, because PostgreSQL 15 wakes all replication
 //! connections at each commit.
 
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::server_config::{REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ pub(crate) struct PsqlSession {
 /// Builds a `psql` command that connects as the superuser over the server's unix socket. It uses a
 /// replication connection, which works even if `max_connections` is reached.
 pub(crate) fn local_psql_command(
-    programs: &PostgresPrograms,
+    programs: &PostgresBinDirectory,
     sockets: &Path,
     port: u16,
 ) -> Command {
@@ -138,7 +138,7 @@ pub(crate) fn local_psql_command(
 }
 
 fn psql_command_for_session_kind(
-    programs: &PostgresPrograms,
+    programs: &PostgresBinDirectory,
     sockets: &Path,
     port: u16,
     kind: PsqlSessionKind,
@@ -170,7 +170,7 @@ fn parse_standby_name(name: &str) -> Option<(u32, Option<u32>)> {
 
 impl PsqlSession {
     pub(crate) fn connect(
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
         sockets: &Path,
         port: u16,
         kind: PsqlSessionKind,

@@ -4,25 +4,25 @@
 //! instance's own data is not touched.
 
 use crate::control_file::PostgresControlFile;
-use crate::create_instance::{password_literal, single_user_command};
+use crate::initial_data_directory::{password_literal, single_user_command};
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::pgbackrest::{self, PgBackRest, run_pgbackrest};
-use crate::programs::{PostgresPrograms, run_and_capture, shell_quote_path};
+use crate::pgbackrest::{self, PgBackRestRunner, run_pgbackrest};
+use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
 use crate::{format_path_error, server_log};
 use ring::digest;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tiebeam_databases::backup_requests::{
+use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseRecoveryTarget, DatabaseRestoreOptions, DatabaseRestoreResult,
 };
 use tiebeam_databases::database_config::OWNER_ROLE;
-use tiebeam_databases::wal_archive::WalSegment;
+use tiebeam_databases::wal_archive_state::WalSegment;
 use tiebeam_proto::time::Time;
 
 pub(crate) fn restore_to_staging(
     directory: &PostgresInstanceDirectory,
-    programs: &PostgresPrograms,
-    pgbackrest: &PgBackRest,
+    programs: &PostgresBinDirectory,
+    pgbackrest: &PgBackRestRunner,
     options: &DatabaseRestoreOptions,
 ) -> Result<DatabaseRestoreResult, String> {
     directory.build_staged_data_directory(&options.seed.job, |new| {
@@ -57,8 +57,8 @@ fn recovery_target_options(target: DatabaseRecoveryTarget) -> Vec<String> {
 /// Replays the archived WAL on the restored data, and then sets the owner's password and the target
 /// database's name. Returns the time of the last replayed commit.
 fn replay_wal(
-    programs: &PostgresPrograms,
-    pgbackrest: &PgBackRest,
+    programs: &PostgresBinDirectory,
+    pgbackrest: &PgBackRestRunner,
     data: &Path,
     options: &DatabaseRestoreOptions,
 ) -> Result<Option<String>, String> {
@@ -118,7 +118,7 @@ fn last_fetched_segments(log: &str) -> Vec<&str> {
 /// Compares a segment with the checksum in its file's name. pgBackRest does not do that when it
 /// fetches one, and PostgreSQL takes a damaged record for the end of the WAL.
 fn verify_segment(
-    pgbackrest: &PgBackRest,
+    pgbackrest: &PgBackRestRunner,
     archive: &str,
     data: &Path,
     segment: &str,

@@ -34,21 +34,21 @@ pub(crate) fn last_error_line(output: &str) -> Option<String> {
 /// A saved position in PostgreSQL's log: the newest file and its length at that time. Errors before
 /// this position are not reported again.
 #[derive(Default)]
-pub(crate) struct PostgresLogOffset(Option<(PathBuf, u64)>);
+pub(crate) struct PostgresServerLogOffset(Option<(PathBuf, u64)>);
 
-impl PostgresLogOffset {
-    pub(crate) fn at_end(logs: &Path) -> PostgresLogOffset {
+impl PostgresServerLogOffset {
+    pub(crate) fn at_end(logs: &Path) -> PostgresServerLogOffset {
         let entries = fs::read_dir(logs).into_iter().flatten().flatten();
         let daily = entries.filter(|e| e.file_name().to_string_lossy().starts_with("postgresql-"));
         let files = daily.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
         let newest = files.max_by_key(|(_, metadata)| metadata.modified().ok());
-        PostgresLogOffset(newest.map(|(path, metadata)| (path, metadata.len())))
+        PostgresServerLogOffset(newest.map(|(path, metadata)| (path, metadata.len())))
     }
 
     /// The last error since this offset that can have ended the server.
     pub(crate) fn last_error(&self, logs: &Path) -> Option<String> {
         let mut bytes = fs::read(logs.join(STARTUP_LOG)).unwrap_or_default();
-        if let Some((path, length)) = PostgresLogOffset::at_end(logs).0 {
+        if let Some((path, length)) = PostgresServerLogOffset::at_end(logs).0 {
             let known = self.0.as_ref().filter(|(known, at)| *known == path && *at <= length);
             bytes.extend(read_tail(&path, known.map_or(0, |(_, at)| *at), length));
         }
@@ -60,7 +60,8 @@ impl PostgresLogOffset {
 
 /// The end of the server's newest log.
 pub(crate) fn read_newest_log_tail(logs: &Path) -> String {
-    let tail = PostgresLogOffset::at_end(logs).0.map(|(path, length)| read_tail(&path, 0, length));
+    let tail =
+        PostgresServerLogOffset::at_end(logs).0.map(|(path, length)| read_tail(&path, 0, length));
     String::from_utf8_lossy(&tail.unwrap_or_default()).into_owned()
 }
 

@@ -5,7 +5,7 @@
 
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::{format_path_error, server_config, server_log, timeline_files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -156,7 +156,7 @@ impl PostmasterProcess {
     pub(crate) fn start_as_standby(
         &mut self,
         directory: &PostgresInstanceDirectory,
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
         input: &PostgresAgentDesiredStateMessage,
         control: &PostgresControlFile,
     ) -> Result<(), String> {
@@ -185,7 +185,7 @@ impl PostmasterProcess {
     pub(crate) fn start_as_primary(
         &mut self,
         directory: &PostgresInstanceDirectory,
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
     ) -> Result<(), String> {
         if PostgresControlFile::read(&self.data, programs)?.state() != "shut down" {
             return Err("PostgreSQL did not shut down cleanly to lower its limits".to_owned());
@@ -196,7 +196,7 @@ impl PostmasterProcess {
     fn spawn(
         &mut self,
         directory: &PostgresInstanceDirectory,
-        programs: &PostgresPrograms,
+        programs: &PostgresBinDirectory,
         options: &[String],
     ) -> Result<(), String> {
         let log = directory.logs.join(server_log::STARTUP_LOG);

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
-use tiebeam_databases::backup_requests::BackupRepositoryConnection;
-use tiebeam_databases::wal_archive::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
+use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
+use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
 
 const CONFIG_FILE: &str = "pgbackrest.conf";
 const STATUS_DIRECTORY: &str = "pg_wal/archive_status";

@@ -1,13 +1,13 @@
 //! Looks up a credential in a probe request.
 
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceCredential, DeviceCredentials};
 
 /// The credential of this name, with its secret.
 pub fn find_credential<'a>(
     logins: &'a DeviceCredentials,
     name: Option<&String>,
-) -> Result<&'a DeviceCredential, DeviceHealthCheckReadFailure> {
+) -> Result<&'a DeviceCredential, DeviceCheckFailure> {
     let name = name.ok_or_else(|| {
         DeviceCheckFailureKind::Failed.into_failure("the device's entry names no credential")
     })?;

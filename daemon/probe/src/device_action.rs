@@ -1,17 +1,17 @@
 //! The probe process for one device action. The process reads the request from standard input, and
 //! the job records the process's output.
 
-use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
+use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
 use crate::power_cycle::MachinePowerController;
 use crate::subprocess::SubprocessOutput;
 use crate::{action_deadline, site_program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use tiebeam_devices::action_request::{
+use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
+use tiebeam_devices::probe_action_request::{
     BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::site_program::SiteDefinedDeviceProgram;
 
 /// Executes the request from standard input once.

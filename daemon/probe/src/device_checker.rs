@@ -13,21 +13,22 @@ use std::sync::Mutex;
 use std::time::Instant;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tiebeam_devices::device_config::DeviceConnectionTarget;
-use tiebeam_devices::device_state::{self, DeviceState};
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
+use tiebeam_devices::device_liveness::{self, DeviceLivenessState};
+use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCheckReport};
 use tiebeam_devices::site_program::SiteProgramCheckResult;
 
 static CELLS: ProbeResultCache<DeviceCheckResult> = ProbeResultCache::new();
 static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
-static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceHealthCheckReadFailure>> =
+static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
     ProbeResultCache::new();
 static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::new();
 /// The last known state of each device, and the time at which it was determined. A probe request
 /// reports this state if it times out before it can determine the current one.
-static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
+static STATES: Mutex<BTreeMap<String, (Instant, DeviceLivenessState)>> =
+    Mutex::new(BTreeMap::new());
 
 /// The time at which a poll last determined the device's state.
 pub fn state_last_determined_at(device: &str) -> Option<Instant> {
@@ -74,7 +75,7 @@ impl SingleDeviceCheckRunner<'_> {
                 let last = states.get(&self.target.name);
                 let age = last.map(|(when, _)| json!(when.elapsed().as_secs()));
                 report.details.extend(age.map(|age| ("state_age_s".to_owned(), age)));
-                report.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
+                report.state = Some(last.map_or(DeviceLivenessState::Unknown, |(_, state)| *state));
                 report
                     .cells
                     .insert(DeviceCheckKind::State, Err(crate::poll_context::deadline_failure()));
@@ -86,7 +87,7 @@ impl SingleDeviceCheckRunner<'_> {
 
     /// Determines the device's state. The remaining checks are skipped as soon as a check proves
     /// that the device is up.
-    async fn determine_state(&self) -> Option<DeviceState> {
+    async fn determine_state(&self) -> Option<DeviceLivenessState> {
         let ports: Vec<DeviceCheckKind> =
             self.target.ports.iter().copied().map(DeviceCheckKind::Port).collect();
         let (proofs, hints) = match self.target.ssh {
@@ -95,11 +96,11 @@ impl SingleDeviceCheckRunner<'_> {
         };
         let proofs = join_all(proofs.iter().map(|check| self.run_check(check))).await;
         if proofs.iter().any(Result::is_ok) {
-            return Some(DeviceState::Up);
+            return Some(DeviceLivenessState::Up);
         }
         let hints = join_all(hints.iter().map(|check| self.run_check(check)));
         let (hints, power) = tokio::join!(hints, self.run_check(&DeviceCheckKind::Power));
-        device_state::derive_not_up_device_state(&[proofs, hints].concat(), &power)
+        device_liveness::derive_not_up_device_state(&[proofs, hints].concat(), &power)
     }
 
     async fn run_builtin_or_program_check(
@@ -154,7 +155,8 @@ impl SingleDeviceCheckRunner<'_> {
         let status =
             bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
         let report = self.run_cached(&BMCS, Value::Null, status).await?;
-        let BmcSystem { power, health, .. } = report.systems.into_iter().next().unwrap_or_default();
+        let BmcComputerSystem { power, health, .. } =
+            report.systems.into_iter().next().unwrap_or_default();
         match (check, health.as_deref()) {
             (DeviceCheckKind::Power, _) => power.map(Value::from).ok_or_else(|| {
                 DeviceCheckFailureKind::Failed.into_failure("the BMC names no power state")
@@ -176,17 +178,16 @@ impl SingleDeviceCheckRunner<'_> {
         match self.run_cached(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
             Err(failure) if *check == DeviceCheckKind::Ssh => Err(failure),
-            Err(failure) => Err(DeviceHealthCheckReadFailure {
-                fault: DeviceCheckFailureKind::Skipped,
-                ..failure
-            }),
+            Err(failure) => {
+                Err(DeviceCheckFailure { fault: DeviceCheckFailureKind::Skipped, ..failure })
+            }
         }
     }
 
     async fn run_check_program(
         &self,
         name: &str,
-    ) -> Result<SiteProgramCheckResult, DeviceHealthCheckReadFailure> {
+    ) -> Result<SiteProgramCheckResult, DeviceCheckFailure> {
         let DevicePollContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
         let (program, grant) = known

@@ -5,7 +5,7 @@
 //! concurrency limits and its result cache. For each device action, the exec shim starts a separate
 //! probe. Secrets are passed only on standard input.
 //!
-//! `poll_devices` splits a read-only request by device, and `device_checker` collects the check
+//! `parallel_device_poll` splits a read-only request by device, and `device_checker` collects the check
 //! results of one device by ping, TCP, ssh, BMC and site programs. `slurm` queries the scheduler. A
 //! power cycle uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
 //!
@@ -13,7 +13,7 @@
 //! never cause a panic.
 
 pub mod action_deadline;
-mod action_stdout;
+mod action_progress_output;
 mod bmc;
 mod concurrency_limits;
 mod credential_lookup;
@@ -22,9 +22,9 @@ mod device_checker;
 pub mod http_client;
 mod image_import;
 mod net;
+mod parallel_device_poll;
 mod ping;
 mod poll_context;
-mod poll_devices;
 mod power_cycle;
 mod request_loop;
 mod result_cache;
@@ -66,7 +66,7 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("tiebeamd: the probe cannot start: {error}");
-            return ExitCode::from(tiebeam_devices::action_request::NOT_SENT);
+            return ExitCode::from(tiebeam_devices::probe_action_request::NOT_SENT);
         }
     };
     let code = match std::env::args().nth(2).as_deref() {

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
 pub async fn resolve_first_address(
     host: &str,
     port: u16,
-) -> Result<SocketAddr, DeviceHealthCheckReadFailure> {
+) -> Result<SocketAddr, DeviceCheckFailure> {
     let first = resolve_all_addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
         DeviceCheckFailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
@@ -40,7 +40,7 @@ pub async fn resolve_first_address(
 }
 
 /// Opens a TCP connection with a timeout, and classifies a failure.
-pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceHealthCheckReadFailure> {
+pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceCheckFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
         let port = address.port();
@@ -59,7 +59,7 @@ pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceHealthC
 }
 
 /// The failure for a request that this node could not send.
-pub fn local_send_failure(error: &io::Error) -> DeviceHealthCheckReadFailure {
+pub fn local_send_failure(error: &io::Error) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed
         .into_failure(format!("this node cannot send to that address (see `via`): {error}"))
 }
@@ -75,7 +75,7 @@ pub async fn send_datagram_and_await_reply(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
     is_reply: impl Fn(&[u8]) -> bool,
-) -> Result<bool, DeviceHealthCheckReadFailure> {
+) -> Result<bool, DeviceCheckFailure> {
     socket.connect(address).await.map_err(|error| local_send_failure(&error))?;
     let mut buffer = [0; 256];
     for _ in 0..2 {

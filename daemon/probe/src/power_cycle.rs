@@ -2,14 +2,16 @@
 //! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
 //! not prove that the power was off.
 
-use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
+use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::action_request::{POWER_ON_RESERVE_S, PowerRequest, PreparedDeviceRequest};
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::pdu::ResolvedPduOutlet;
+use tiebeam_devices::probe_action_request::{
+    BmcPowerAction, POWER_ON_RESERVE_S, PreparedDeviceRequest,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Seconds to stay off after a power-off by the BMC, and after a power-off by PDU outlets. The
@@ -38,10 +40,10 @@ impl MachinePowerController<'_> {
     pub async fn power_cycle(&self, down_s: u64) -> DeviceActionCompletedResult {
         // Read the power state first and fail early. With an unreadable outlet, the later power-on
         // could never be confirmed.
-        let mut is_off = self.has_power_state(PowerRequest::Off).await?;
+        let mut is_off = self.has_power_state(BmcPowerAction::Off).await?;
         if !is_off {
-            self.send_power_request(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
-            is_off = self.wait_for_power(PowerRequest::Off, down_s).await;
+            self.send_power_request(BmcPowerAction::Off, down_s + POWER_ON_RESERVE_S).await?;
+            is_off = self.wait_for_power(BmcPowerAction::Off, down_s).await;
             let pause_s = if self.feeds.is_empty() { PAUSE_S.0 } else { PAUSE_S.1 };
             sleep(Duration::from_secs(if is_off { pause_s } else { 0 })).await;
         }
@@ -52,7 +54,7 @@ impl MachinePowerController<'_> {
     pub async fn power_on(&self) -> bool {
         for _ in 0..ON_TRIES {
             self.send_power_on().await;
-            if self.wait_for_power(PowerRequest::On, ON_WITHIN_S).await {
+            if self.wait_for_power(BmcPowerAction::On, ON_WITHIN_S).await {
                 return true;
             }
         }
@@ -63,7 +65,7 @@ impl MachinePowerController<'_> {
     /// busy or denies the login has received no request.
     async fn send_power_on(&self) {
         let began = Instant::now();
-        while let Err(failure) = self.send_power_request(PowerRequest::On, 0).await {
+        while let Err(failure) = self.send_power_request(BmcPowerAction::On, 0).await {
             let is_hopeless = matches!(
                 failure.fault,
                 DeviceCheckFailureKind::Late | DeviceCheckFailureKind::Changed
@@ -77,9 +79,9 @@ impl MachinePowerController<'_> {
 
     async fn send_power_request(
         &self,
-        to: PowerRequest,
+        to: BmcPowerAction,
         needed_s: u64,
-    ) -> Result<(), DeviceHealthCheckReadFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let report =
@@ -102,10 +104,7 @@ impl MachinePowerController<'_> {
 
     /// Reads the power state once, and returns whether it equals `power`. With PDU outlets, all
     /// outlets must match.
-    async fn has_power_state(
-        &self,
-        power: PowerRequest,
-    ) -> Result<bool, DeviceHealthCheckReadFailure> {
+    async fn has_power_state(&self, power: BmcPowerAction) -> Result<bool, DeviceCheckFailure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let systems =
@@ -120,7 +119,7 @@ impl MachinePowerController<'_> {
         Ok(all.iter().all(|read| *read == power))
     }
 
-    async fn wait_for_power(&self, power: PowerRequest, within_s: u64) -> bool {
+    async fn wait_for_power(&self, power: BmcPowerAction, within_s: u64) -> bool {
         let wait = async {
             while self.has_power_state(power).await != Ok(true) {
                 sleep(POLL_INTERVAL).await;

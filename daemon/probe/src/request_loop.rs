@@ -1,7 +1,7 @@
 //! The main loop of the long-lived probe process. It reads one JSON line for each read-only
 //! request, and writes one JSON line for each response.
 
-use crate::poll_devices;
+use crate::parallel_device_poll;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
@@ -48,7 +48,7 @@ async fn handle_request(line: &str) -> (Value, DevicePollResult) {
     let request: Value = serde_json::from_str(line).unwrap_or_default();
     let number = request["number"].clone();
     match serde_json::from_value(request) {
-        Ok(request) => (number, poll_devices::run_probe_request(request).await),
+        Ok(request) => (number, parallel_device_poll::run_probe_request(request).await),
         // Discard the parse error, because it might quote a secret.
         Err(_) => (number, Err(DeviceCheckFailureKind::Failed.into_failure(UNREADABLE_REQUEST))),
     }

@@ -5,13 +5,13 @@ use crate::{credential_lookup, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
-use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunsOn};
+use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
 
 /// The failure for a program that timed out.
-pub fn timeout_failure(program: &SiteDefinedDeviceProgram) -> DeviceHealthCheckReadFailure {
+pub fn timeout_failure(program: &SiteDefinedDeviceProgram) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Silent
         .into_failure(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
@@ -22,7 +22,7 @@ pub async fn run_site_program(
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
     let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
@@ -38,7 +38,7 @@ pub async fn run_site_program(
     }
     let limit = Duration::from_secs(program.effective_timeout_s());
     match program.on {
-        SiteProgramRunsOn::Device => {
+        SiteProgramRunLocation::Device => {
             let ended = ssh::run_script(
                 target,
                 logins,
@@ -46,12 +46,12 @@ pub async fn run_site_program(
                 limit,
             )
             .await;
-            ended.map_err(|failure| DeviceHealthCheckReadFailure {
+            ended.map_err(|failure| DeviceCheckFailure {
                 fault: DeviceCheckFailureKind::Skipped,
                 ..failure
             })
         }
-        SiteProgramRunsOn::Member => {
+        SiteProgramRunLocation::Member => {
             run_locally((program, grant), &argv, target, logins, limit).await
         }
     }
@@ -63,7 +63,7 @@ async fn run_locally(
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let mut command = subprocess::new_command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
     if let Some((uid, gid)) = grant.account {

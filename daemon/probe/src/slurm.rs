@@ -1,14 +1,14 @@
 //! Queries all Slurm nodes with one `sinfo` and one `squeue` call, and drains or resumes a node
 //! with `scontrol`.
 
-use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
+use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::probe_action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
 
@@ -28,7 +28,7 @@ const RECORD_SEPARATOR: char = '\u{1e}';
 async fn run_slurm_command(
     program: &str,
     arguments: &[&str],
-) -> Result<String, DeviceHealthCheckReadFailure> {
+) -> Result<String, DeviceCheckFailure> {
     let mut command = subprocess::new_command(program);
     command.args(arguments).env("TZ", "UTC");
     let ended = subprocess::run_with_limits(
@@ -65,14 +65,12 @@ pub async fn query_nodes_with_jobs() -> DevicePollResult {
     let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        report
-            .cells
-            .insert(DeviceCheckKind::Jobs, count.map_err(DeviceHealthCheckReadFailure::clone));
+        report.cells.insert(DeviceCheckKind::Jobs, count.map_err(DeviceCheckFailure::clone));
     }
     Ok(nodes)
 }
 
-async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, DeviceHealthCheckReadFailure> {
+async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, DeviceCheckFailure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = run_slurm_command("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
@@ -139,9 +137,9 @@ async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
         run_slurm_command("scontrol", &[&["update", &format!("NodeName={node}")], update].concat())
             .await;
     print_progress(
-        result.as_ref().map_or_else(DeviceHealthCheckReadFailure::to_string, |_| {
-            format!("sent {}", update[0])
-        }),
+        result
+            .as_ref()
+            .map_or_else(DeviceCheckFailure::to_string, |_| format!("sent {}", update[0])),
     );
     result.is_ok()
 }

@@ -3,9 +3,9 @@
 use crate::{credential_lookup, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
-use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
-use tiebeam_devices::pdu::{ResolvedPduOutlet, SnmpOutletOidAndValues};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::pdu::{PduOutletSnmpObject, ResolvedPduOutlet};
+use tiebeam_devices::probe_action_request::BmcPowerAction;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// The timeout for one response.
@@ -13,8 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of attempts. Packets can get lost, and setting a value twice is harmless.
 const TRIES: usize = 2;
 
-fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> i64 {
-    if power == PowerRequest::On { switch.on } else { switch.off }
+fn power_to_snmp_value(switch: &PduOutletSnmpObject, power: BmcPowerAction) -> i64 {
+    if power == BmcPowerAction::On { switch.on } else { switch.off }
 }
 
 /// Reads the outlet's power state. An SNMP value that means neither on nor off is an error, because
@@ -22,10 +22,10 @@ fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> 
 pub async fn read_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
-) -> Result<PowerRequest, DeviceHealthCheckReadFailure> {
-    let SnmpOutletOidAndValues { oid, on, off, .. } = &feed.status;
+) -> Result<BmcPowerAction, DeviceCheckFailure> {
+    let PduOutletSnmpObject { oid, on, off, .. } = &feed.status;
     let value = get_or_set_oid(feed, logins, oid, None).await?;
-    let power = [PowerRequest::On, PowerRequest::Off]
+    let power = [BmcPowerAction::On, BmcPowerAction::Off]
         .into_iter()
         .find(|one| power_to_snmp_value(&feed.status, *one) == value);
     power.ok_or_else(|| {
@@ -40,9 +40,9 @@ pub async fn read_outlet(
 pub async fn switch_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
-    to: PowerRequest,
-) -> Result<(), DeviceHealthCheckReadFailure> {
-    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == PowerRequest::Off);
+    to: BmcPowerAction,
+) -> Result<(), DeviceCheckFailure> {
+    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == BmcPowerAction::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
     get_or_set_oid(feed, logins, oid, Some(power_to_snmp_value(&feed.control, to))).await.map(drop)
 }
@@ -52,7 +52,7 @@ async fn get_or_set_oid(
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,
-) -> Result<i64, DeviceHealthCheckReadFailure> {
+) -> Result<i64, DeviceCheckFailure> {
     let failed = |why: &dyn std::fmt::Display| {
         DeviceCheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
     };

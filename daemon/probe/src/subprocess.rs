@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
@@ -53,7 +53,7 @@ pub fn new_command(program: impl AsRef<OsStr>) -> Command {
 }
 
 /// Creates an in-memory file as input for a program, so that secrets never reach a disk.
-pub fn create_memory_file(content: &str) -> Result<File, DeviceHealthCheckReadFailure> {
+pub fn create_memory_file(content: &str) -> Result<File, DeviceCheckFailure> {
     let make = || -> std::io::Result<File> {
         let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         fchmod(&file, Mode::RUSR)?;
@@ -71,7 +71,7 @@ pub async fn run_with_limits(
     mut command: Command,
     limit: Duration,
     bytes_max: u64,
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     with_process_permit(async {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let mut child = command.spawn().map_err(|error| {

@@ -24,7 +24,7 @@ pub struct SnapshotCompactionPoint {
 
 /// The newest contiguous range of history records that is durable on a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DurableHistoryRange {
+pub struct DurableJobHistoryRange {
     /// The first record of the range.
     pub from: u64,
     /// The last record of the range. Less than `from` if the range is empty.
@@ -38,7 +38,7 @@ pub struct RaftLogCompactionPlanner {
     /// the entries after the second newest snapshot.
     positions: VecDeque<SnapshotCompactionPoint>,
     compacted_to: u64,
-    durable_ranges: BTreeMap<u64, DurableHistoryRange>,
+    durable_ranges: BTreeMap<u64, DurableJobHistoryRange>,
 }
 
 impl RaftLogCompactionPlanner {
@@ -77,7 +77,7 @@ impl RaftLogCompactionPlanner {
     }
 
     /// Updates the range of history records that is durable on each member, by raft id.
-    pub fn set_durable_history_ranges(&mut self, ranges: BTreeMap<u64, DurableHistoryRange>) {
+    pub fn set_durable_history_ranges(&mut self, ranges: BTreeMap<u64, DurableJobHistoryRange>) {
         self.durable_ranges = ranges;
     }
 
@@ -136,7 +136,9 @@ mod tests {
 
     fn report_ranges(prefix: &mut RaftLogCompactionPlanner, held: [(u64, u64, u64); 3]) {
         prefix.set_durable_history_ranges(
-            held.into_iter().map(|(id, from, to)| (id, DurableHistoryRange { from, to })).collect(),
+            held.into_iter()
+                .map(|(id, from, to)| (id, DurableJobHistoryRange { from, to }))
+                .collect(),
         );
     }
 

@@ -101,8 +101,10 @@ pub mod snapshot;
 #[cfg(test)]
 mod test_driver;
 
-pub use log_types::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
+pub use log_types::{
+    HardState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch,
+};
 pub use raft_node::{
-    OutgoingRaftMessage, RaftHaltReason, RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings,
-    RaftRefusalReason, RaftRoleTermAndLeader, Role,
+    OutgoingRaftMessage, RaftHaltReason, RaftLeadershipState, RaftNode, RaftNodeInput,
+    RaftNodeOutput, RaftNodeSettings, RaftRequestRefusalReason, Role,
 };

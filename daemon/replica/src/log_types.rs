@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 /// A position in the replicated log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPosition {
+pub struct RaftLogPosition {
     /// Log index; 0 is before the first entry.
     pub index: u64,
     /// Term of the entry at that index; 0 if there is none.
@@ -39,8 +39,8 @@ pub struct RaftLogEntry {
 }
 
 impl RaftLogEntry {
-    pub fn position(&self) -> LogPosition {
-        LogPosition { index: self.index, term: self.term }
+    pub fn position(&self) -> RaftLogPosition {
+        RaftLogPosition { index: self.index, term: self.term }
     }
 }
 
@@ -63,7 +63,7 @@ pub struct RaftLogWriteBatch {
     /// confirms the batch by this number.
     pub number: u64,
     /// Set if a snapshot replaced the entire log. The entries then start after this position.
-    pub reset: Option<LogPosition>,
+    pub reset: Option<RaftLogPosition>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
     /// Entries in index order. If the log already has the index of the first entry, the log is

@@ -23,16 +23,16 @@ mod segment_scan;
 mod tests;
 
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
-use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
 pub use error::{
     RaftLogCorruption, RaftLogCorruptionReason, RaftLogError, RaftLogFinding, RaftLogFindingKind,
 };
 use segment_allocator::{PreallocatedRaftSegment, RaftSegmentAllocator};
 use segment_format::{
     HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RaftLogRecordEncoder,
-    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
+    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLinkRecord,
 };
-use segment_scan::{RaftLogScan, ScannedRaftLogSegment};
+use segment_scan::{RaftLogScanResult, ScannedRaftLogSegment};
 use std::collections::VecDeque;
 
 /// Settings of the raft log: the segment sizes, and how often a segment's header is updated.
@@ -65,7 +65,7 @@ pub struct RecoveredRaftLog {
     /// The last hard state. Its commit index never exceeds the index of the last entry.
     pub hard_state: HardState,
     /// Position before the first entry.
-    pub floor: LogPosition,
+    pub floor: RaftLogPosition,
     /// All entries in order.
     pub entries: Vec<RaftLogEntry>,
     /// Number of bytes discarded after the last valid record. Recycled segments are not counted,
@@ -75,7 +75,7 @@ pub struct RecoveredRaftLog {
 
 impl RecoveredRaftLog {
     /// Position of the last entry.
-    pub fn last_position(&self) -> LogPosition {
+    pub fn last_position(&self) -> RaftLogPosition {
         self.entries.last().map_or(self.floor, RaftLogEntry::position)
     }
 }
@@ -141,7 +141,7 @@ pub struct RaftLogWriter<D> {
     /// End offset and last checksum of the previous segment.
     previous: (u64, u32),
     allocator: RaftSegmentAllocator,
-    last: LogPosition,
+    last: RaftLogPosition,
     hard_state: HardState,
     wrote_open_record: bool,
     poisoned: bool,
@@ -186,7 +186,7 @@ impl<D: Disk> RaftLogWriter<D> {
         folder: &str,
         settings: RaftLogSettings,
         mut rng: Box<dyn Rng>,
-        mut found: RaftLogScan,
+        mut found: RaftLogScanResult,
         recovered: &RecoveredRaftLog,
     ) -> Result<Self, DiskError> {
         // Sync before continuing, because the file names and log records that a killed process left
@@ -329,7 +329,7 @@ impl<D: Disk> RaftLogWriter<D> {
     }
 
     /// Position of the last entry written.
-    pub fn last_position(&self) -> LogPosition {
+    pub fn last_position(&self) -> RaftLogPosition {
         self.last
     }
 
@@ -380,7 +380,7 @@ impl<D: Disk> RaftLogWriter<D> {
         if !current.linked {
             let (previous_end, previous_chain) = self.previous;
             let nonce = self.rng.next_u64();
-            let link = RaftSegmentLink {
+            let link = RaftSegmentLinkRecord {
                 previous_end,
                 previous_chain,
                 nonce,
@@ -518,7 +518,7 @@ fn open_scanned_segment<D: Disk>(
     Ok(PreallocatedRaftSegment { file, path, sequence, file_len, head, head_slot })
 }
 
-fn take_recovered_log(found: &mut RaftLogScan) -> RecoveredRaftLog {
+fn take_recovered_log(found: &mut RaftLogScanResult) -> RecoveredRaftLog {
     let replay = std::mem::take(&mut found.replay);
     let last = replay.last_position().index;
     let mut hard_state = replay.hard_state;

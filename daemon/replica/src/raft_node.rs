@@ -34,14 +34,14 @@ mod test_network;
 mod tests;
 mod vote_priority;
 
-use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
 use crate::membership::Membership;
 use crate::recovery::RaftNodeStartState;
 use crate::slog_bridge::new_raft_logger;
 use bytes::Bytes;
 pub use input_output::{
-    OutgoingRaftMessage, RaftHaltReason, RaftNodeInput, RaftNodeOutput, RaftNodeStatus,
-    RaftPeerProgress, RaftRefusalReason, RaftRoleTermAndLeader, Role,
+    OutgoingRaftMessage, RaftHaltReason, RaftLeadershipState, RaftNodeInput, RaftNodeOutput,
+    RaftNodeStatus, RaftPeerProgress, RaftRequestRefusalReason, Role,
 };
 use memory_storage::InMemoryRaftStorage;
 use protobuf::Message as _;
@@ -91,7 +91,7 @@ pub struct RaftNode {
     ticks: u64,
     /// Number of elections that this node has started.
     elections: u64,
-    role: RaftRoleTermAndLeader,
+    role: RaftLeadershipState,
     electable: bool,
     priority: u32,
     /// Index of the newest entry that was proposed here.
@@ -144,7 +144,7 @@ impl RaftNode {
                 2 * settings.heartbeat_tick as u64,
                 5 * election,
             ),
-            role: RaftRoleTermAndLeader { role: Role::Follower, term: raw.raft.term, leader: None },
+            role: RaftLeadershipState { role: Role::Follower, term: raw.raft.term, leader: None },
             settings,
             raw,
             membership,
@@ -191,7 +191,7 @@ impl RaftNode {
                 self.propose_conf_change(ticket, change, context);
             }
             RaftNodeInput::Read { ticket } if self.reads.count() >= self.settings.reads_max => {
-                self.refuse_request(ticket, RaftRefusalReason::TooBusy);
+                self.refuse_request(ticket, RaftRequestRefusalReason::TooBusy);
             }
             RaftNodeInput::Read { ticket } => self.reads.add(ticket, self.ticks),
             RaftNodeInput::Persisted { group } => self.on_persisted(group),
@@ -264,9 +264,9 @@ impl RaftNode {
         }
     }
 
-    fn last_position(&self) -> LogPosition {
+    fn last_position(&self) -> RaftLogPosition {
         let log = &self.raw.raft.raft_log;
-        LogPosition { index: log.last_index(), term: log.last_term() }
+        RaftLogPosition { index: log.last_index(), term: log.last_term() }
     }
 
     fn is_leader(&self) -> bool {
@@ -297,7 +297,7 @@ impl RaftNode {
         }
     }
 
-    fn refuse_request(&mut self, ticket: u64, reason: RaftRefusalReason) {
+    fn refuse_request(&mut self, ticket: u64, reason: RaftRequestRefusalReason) {
         self.outputs.push(RaftNodeOutput::Refused { ticket, reason });
     }
 
@@ -306,13 +306,13 @@ impl RaftNode {
         | RaftNodeInput::ProposeConf { ticket, .. }
         | RaftNodeInput::Read { ticket } = input
         {
-            self.refuse_request(*ticket, RaftRefusalReason::Halted);
+            self.refuse_request(*ticket, RaftRequestRefusalReason::Halted);
         }
     }
 
     fn propose(&mut self, ticket: u64, payload: Bytes) {
         if payload.is_empty() || payload.len() > self.settings.entry_bytes_max {
-            return self.refuse_request(ticket, RaftRefusalReason::InvalidPayload);
+            return self.refuse_request(ticket, RaftRequestRefusalReason::InvalidPayload);
         }
         let entry = eraftpb::Entry { data: payload, ..Default::default() };
         self.propose_entry(ticket, entry);
@@ -323,10 +323,10 @@ impl RaftNode {
     fn propose_entry(&mut self, ticket: u64, entry: eraftpb::Entry) {
         if !self.is_leader() {
             let leader = self.leader();
-            return self.refuse_request(ticket, RaftRefusalReason::NotLeader { leader });
+            return self.refuse_request(ticket, RaftRequestRefusalReason::NotLeader { leader });
         }
         if self.raw.raft.lead_transferee.is_some() {
-            return self.refuse_request(ticket, RaftRefusalReason::Transferring);
+            return self.refuse_request(ticket, RaftRequestRefusalReason::Transferring);
         }
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgPropose);
@@ -339,7 +339,7 @@ impl RaftNode {
                 self.outputs.push(RaftNodeOutput::Proposed { ticket, position: mark });
             }
             Err(raft::Error::ProposalDropped) => {
-                self.refuse_request(ticket, RaftRefusalReason::TooBusy)
+                self.refuse_request(ticket, RaftRequestRefusalReason::TooBusy)
             }
             Err(other) => panic!("raft refused a proposal in a way it does not document: {other}"),
         }

@@ -5,7 +5,7 @@
 //! guesses. An inconsistency is an error that names the files, and the node then does not vote.
 
 use crate::io_traits::{Disk, Rng};
-use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
 use crate::membership::Membership;
 use crate::raft_log::{
     self, RaftLogCorruption, RaftLogError, RaftLogFinding, RaftLogOpenResult, RaftLogSettings,
@@ -19,7 +19,7 @@ pub const LOG_FOLDER: &str = "log";
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
 /// Position of a new cluster's first snapshot. It is not zero, because a joining member would then
 /// replay conf changes on an empty membership, which makes raft panic.
-pub const FIRST_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
+pub const FIRST_POSITION: RaftLogPosition = RaftLogPosition { index: 1, term: 1 };
 
 /// Number of entries per batch when a log is rewritten.
 const REWRITE_BATCH_LEN: usize = 256;
@@ -30,7 +30,7 @@ pub struct RaftNodeStartState {
     /// The snapshot that the state was restored from.
     pub snapshot: SnapshotMeta,
     /// Position before the log's first entry.
-    pub floor: LogPosition,
+    pub floor: RaftLogPosition,
     /// The entries of the log, in order.
     pub entries: Vec<RaftLogEntry>,
     pub hard_state: HardState,
@@ -101,7 +101,7 @@ pub fn bootstrap<D: Disk + Clone>(
             return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
-    let LogPosition { index, term } = meta.position;
+    let RaftLogPosition { index, term } = meta.position;
     let batch = RaftLogWriteBatch {
         reset: Some(meta.position),
         hard_state: Some(HardState { term, vote: 0, commit: index }),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     fn meta(index: u64, term: u64) -> SnapshotMeta {
-        SnapshotMeta { position: LogPosition { index, term }, ..initial_snapshot_meta(65_537) }
+        SnapshotMeta { position: RaftLogPosition { index, term }, ..initial_snapshot_meta(65_537) }
     }
 
     /// A bootstrapped disk whose log has the entries 2 to 10 of term 1.
@@ -379,9 +379,9 @@ mod tests {
     #[test]
     fn a_leader_snapshot_replaces_a_shorter_or_conflicting_log() {
         for (position, floor, entries) in [
-            (LogPosition { index: 8, term: 1 }, FIRST_POSITION, 9),
-            (LogPosition { index: 8, term: 2 }, LogPosition { index: 8, term: 2 }, 0),
-            (LogPosition { index: 50, term: 2 }, LogPosition { index: 50, term: 2 }, 0),
+            (RaftLogPosition { index: 8, term: 1 }, FIRST_POSITION, 9),
+            (RaftLogPosition { index: 8, term: 2 }, RaftLogPosition { index: 8, term: 2 }, 0),
+            (RaftLogPosition { index: 50, term: 2 }, RaftLogPosition { index: 50, term: 2 }, 0),
         ] {
             let disk = disk_with_entries();
             save(disk.clone(), SNAPSHOT_FOLDER, meta(position.index, position.term), b"theirs")

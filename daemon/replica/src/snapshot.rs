@@ -15,7 +15,7 @@
 //! A chunk's checksum is seeded with its number, so that swapped chunks are detected.
 
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
-use crate::log_types::LogPosition;
+use crate::log_types::RaftLogPosition;
 use crate::membership::Membership;
 use crate::raft_log::{RaftLogFinding, RaftLogFindingKind};
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ const HEAD_FIXED: usize = 48;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Index and term of the last applied entry.
-    pub position: LogPosition,
+    pub position: RaftLogPosition,
     /// The members at that index.
     pub membership: Membership,
 }
@@ -413,7 +413,7 @@ fn decode_header(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
         (from..from + count).map(|nth| long(HEAD_FIXED + 8 * nth)).collect()
     };
     let membership = Membership { voters: ids(0, voters)?, learners: ids(voters, learners)? };
-    let position = LogPosition { index: long(16)?, term: long(24)? };
+    let position = RaftLogPosition { index: long(16)?, term: long(24)? };
     Some((SnapshotMeta { position, membership }, long(32)?))
 }
 
@@ -427,7 +427,7 @@ mod tests {
             voters: BTreeSet::from([65_537, 131_073]),
             learners: BTreeSet::from([196_609]),
         };
-        SnapshotMeta { position: LogPosition { index, term: 3 }, membership }
+        SnapshotMeta { position: RaftLogPosition { index, term: 3 }, membership }
     }
 
     fn body(bytes: usize) -> Vec<u8> {

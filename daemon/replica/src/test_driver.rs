@@ -7,12 +7,12 @@
 
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
-use crate::log_types::{LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
+use crate::log_types::{RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch};
 use crate::membership::{Membership, decode_member_change};
 use crate::raft_log::{RaftLogError, RaftLogSettings, RaftLogWriter};
 use crate::raft_node::{
     RaftNode, RaftNodeError, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftNodeStatus,
-    RaftRefusalReason,
+    RaftRequestRefusalReason,
 };
 use crate::recovery::{
     RaftRecoveryError, SNAPSHOT_FOLDER, bootstrap, initial_snapshot_meta, recover_data_folder,
@@ -48,7 +48,7 @@ pub enum RaftTestDriverResponse {
     /// Another leader's entry replaced the proposal, so it never takes effect.
     Superseded,
     /// Nothing was proposed.
-    Refused(RaftRefusalReason),
+    Refused(RaftRequestRefusalReason),
     /// The read succeeded. The state includes every write that was acknowledged before the read was
     /// requested.
     Read {
@@ -98,7 +98,7 @@ pub struct RaftTestDriver<A> {
     node: RaftNode,
     log: RaftLogWriter<MemDisk>,
     state: A,
-    applied: LogPosition,
+    applied: RaftLogPosition,
     membership: Membership,
     snapshot_index: u64,
     /// The term and the ticket of each pending proposal, by log index.

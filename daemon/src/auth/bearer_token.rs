@@ -9,7 +9,7 @@
 //! and could forge tokens for any user.
 
 use crate::local::keys::cluster_key::{ClusterKeyRingHandle, parse_canonical_u32, random_bytes};
-use crate::local::keys::{NodeKeyFilesError, hash_one_time_secret};
+use crate::local::keys::{KeyManagementError, hash_one_time_secret};
 use crate::local::secret_wrapper::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ impl BearerTokenClaims {
         expires_us: u64,
         now: ClusterAndWallTime,
         feature_level: u32,
-    ) -> Result<BearerTokenClaims, NodeKeyFilesError> {
+    ) -> Result<BearerTokenClaims, KeyManagementError> {
         let wall_offset_us = (feature_level >= feature_level::ACCOUNTS)
             .then(|| now.wall.0.saturating_sub_unsigned(now.clock_us));
         let id = format!("{expires_us:020}.{}", BASE64.encode(random_bytes::<16>()?));
@@ -150,7 +150,7 @@ pub enum BearerTokenError {
     KeyRotated,
     /// The token could not be issued.
     #[error("a token cannot be issued")]
-    Issue(#[source] NodeKeyFilesError),
+    Issue(#[source] KeyManagementError),
     /// The requested lifetime is out of range.
     #[error("a token lives 1 to {TTL_MAX_S} seconds")]
     Ttl,
@@ -185,9 +185,9 @@ pub fn issue(
 pub fn encode_token(
     keys: &ClusterKeyRingHandle,
     claims: &BearerTokenClaims,
-) -> Result<Secret<String>, NodeKeyFilesError> {
+) -> Result<Secret<String>, KeyManagementError> {
     let payload =
-        serde_json::to_vec(claims).map_err(|_| NodeKeyFilesError::Crypto("write a token"))?;
+        serde_json::to_vec(claims).map_err(|_| KeyManagementError::Crypto("write a token"))?;
     let signed = format!("{PREFIX}{}.{}", keys.newest_key_number(), BASE64.encode(payload));
     let mac = keys.token_mac(keys.newest_key_number(), &signed)?;
     Ok(Secret::new(format!("{signed}.{}", BASE64.encode(mac))))

@@ -5,7 +5,7 @@
 //! per-process key. No password is stored, and a change of password or rights invalidates all older
 //! entries. The caller supplies the time.
 
-use crate::local::keys::NodeKeyFilesError;
+use crate::local::keys::KeyManagementError;
 use crate::local::keys::cluster_key::random_bytes;
 use ring::hmac;
 use std::{
@@ -25,7 +25,7 @@ pub type LoginCacheKey = [u8; 32];
 
 /// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CachedOrFreshVerification {
+pub enum CredentialCacheOutcome {
     /// The credentials were verified earlier and are still cached.
     Cached,
     /// The credentials were just verified, by this call or by a concurrent one.
@@ -64,7 +64,7 @@ impl VerifiedCredentialCache {
     ///
     /// # Errors
     /// The system's random source failed.
-    pub fn new(entries_max: usize) -> Result<VerifiedCredentialCache, NodeKeyFilesError> {
+    pub fn new(entries_max: usize) -> Result<VerifiedCredentialCache, KeyManagementError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
         Ok(VerifiedCredentialCache { secret, entries_max, inner: Mutex::default() })
     }
@@ -108,12 +108,12 @@ impl VerifiedCredentialCache {
         key: LoginCacheKey,
         now_ms: u64,
         verify: impl FnOnce() -> F,
-    ) -> CachedOrFreshVerification
+    ) -> CredentialCacheOutcome
     where
         F: Future<Output = LoginVerificationResult>,
     {
         if self.contains(&key, now_ms) {
-            return CachedOrFreshVerification::Cached;
+            return CredentialCacheOutcome::Cached;
         }
         let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
         let guard = InFlightLoginVerificationGuard { cache: self, key, cell };
@@ -121,7 +121,7 @@ impl VerifiedCredentialCache {
         if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
         }
-        CachedOrFreshVerification::Verified(result)
+        CredentialCacheOutcome::Verified(result)
     }
 
     fn lock(&self) -> MutexGuard<'_, VerifiedCredentialCacheState> {
@@ -217,7 +217,7 @@ mod tests {
         let cache = cache(10);
         let key = cache.derive_cache_key("a", "b", 1);
         let wrong = cache.get_or_verify(key, 0, || async { LoginVerificationResult::Wrong }).await;
-        assert_eq!(wrong, CachedOrFreshVerification::Verified(LoginVerificationResult::Wrong));
+        assert_eq!(wrong, CredentialCacheOutcome::Verified(LoginVerificationResult::Wrong));
         let mut leader =
             Box::pin(cache.get_or_verify(key, 0, std::future::pending::<LoginVerificationResult>));
         let mut follower =
@@ -231,11 +231,11 @@ mod tests {
         drop(leader);
         assert_eq!(
             follower.await,
-            CachedOrFreshVerification::Verified(LoginVerificationResult::Right)
+            CredentialCacheOutcome::Verified(LoginVerificationResult::Right)
         );
         assert!(cache.lock().in_flight.is_empty());
         let again = cache.get_or_verify(key, 1, || async { LoginVerificationResult::Wrong }).await;
-        assert_eq!(again, CachedOrFreshVerification::Cached);
+        assert_eq!(again, CredentialCacheOutcome::Cached);
     }
 
     #[test]

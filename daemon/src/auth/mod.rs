@@ -10,22 +10,22 @@
 
 mod access_audit;
 mod api_token_login;
-pub mod audit_buffer;
+pub mod audit_event_aggregation;
 pub mod bearer_token;
 pub mod login_cache;
 pub mod login_throttle;
 pub mod password;
 
-pub use audit_buffer::AccessAuditEventKind;
+pub use audit_event_aggregation::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::cert_parsing::is_user_name;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError};
-use crate::local::observation_spool::ObservationSpool;
+use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
+use crate::local::observation_spool::AuditEventSpool;
 use crate::local::secret_wrapper::Secret;
-use audit_buffer::AuditBuffer;
+use audit_event_aggregation::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
-use login_cache::{CachedOrFreshVerification, LoginVerificationResult, VerifiedCredentialCache};
+use login_cache::{CredentialCacheOutcome, LoginVerificationResult, VerifiedCredentialCache};
 use login_throttle::{LoginThrottle, LoginThrottleSubnet};
 use password::{PasswordService, PasswordVerdict};
 use std::{
@@ -33,7 +33,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::node_observation;
+use tiebeam_core::node_audit_events;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
 use tiebeamd_front::service_trait::{
@@ -144,7 +144,7 @@ pub struct Authenticator {
     /// Successful logins. They have their own buffer, so that failures cannot displace them.
     logins: Mutex<AuditBuffer>,
     /// The spool that stores finished audit records until they are in the raft log.
-    observations: Arc<ObservationSpool>,
+    observations: Arc<AuditEventSpool>,
     started: Instant,
     os_name: fn(u32) -> Option<String>,
     name_lookups: Arc<Semaphore>,
@@ -158,13 +158,13 @@ impl Authenticator {
     pub fn new(
         users: Arc<dyn UserAccountLookup>,
         keys: Arc<ClusterKeyRingHandle>,
-        observations: Arc<ObservationSpool>,
-    ) -> Result<Authenticator, NodeKeyFilesError> {
+        observations: Arc<AuditEventSpool>,
+    ) -> Result<Authenticator, KeyManagementError> {
         Ok(Authenticator {
             users,
             keys,
             passwords: PasswordService::new()
-                .map_err(|_| NodeKeyFilesError::Crypto("hash a password"))?,
+                .map_err(|_| KeyManagementError::Crypto("hash a password"))?,
             cache: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             audited: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
@@ -269,18 +269,18 @@ impl Authenticator {
         // Check `enabled` only after the verification, so that a disabled user takes as long as any
         // other.
         let account = match verification {
-            CachedOrFreshVerification::Verified(LoginVerificationResult::Busy) => {
+            CredentialCacheOutcome::Verified(LoginVerificationResult::Busy) => {
                 return Err(LoginDenied::Busy);
             }
-            CachedOrFreshVerification::Verified(LoginVerificationResult::Wrong) => None,
-            CachedOrFreshVerification::Verified(LoginVerificationResult::Right)
-            | CachedOrFreshVerification::Cached => account.filter(|a| a.enabled),
+            CredentialCacheOutcome::Verified(LoginVerificationResult::Wrong) => None,
+            CredentialCacheOutcome::Verified(LoginVerificationResult::Right)
+            | CredentialCacheOutcome::Cached => account.filter(|a| a.enabled),
         };
         let Some(account) = account else {
             return Err(self.audit_and_delay_rejection(user, &network, source, began).await);
         };
         let follows_failures = self.flush_preceding_login_failures(user, source);
-        if verification != CachedOrFreshVerification::Cached || follows_failures {
+        if verification != CredentialCacheOutcome::Cached || follows_failures {
             lock(&self.throttle).clear_failures(user, &network);
             self.record_audit_event(
                 AccessAuditEventKind::Login,
@@ -528,7 +528,7 @@ impl Authenticator {
             let after = record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,
-                vec![node_observation::AuditObservation::Access(record)],
+                vec![node_audit_events::NodeAuditEvent::Access(record)],
             ));
         }
     }
@@ -545,7 +545,7 @@ impl Authenticator {
         let after = self.users.immediate_audit_log_index();
         let is_user = self.users.account_by_name(user).is_some();
         let at = (self.now_ms(), wall_time());
-        let context = audit_buffer::AuditEventAggregationOptions { after, is_user };
+        let context = audit_event_aggregation::AuditEventAggregationOptions { after, is_user };
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }

@@ -73,7 +73,7 @@ async fn new_authenticator() -> (Arc<FakeUserStore>, Authenticator) {
     let users = Arc::new(FakeUserStore { hash, ..FakeUserStore::default() });
     let keys = Arc::new(ClusterKeyRingHandle::generate().unwrap_or_else(|e| panic!("{e}")));
     let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
-    let observations = Arc::new(ObservationSpool::open(folder.path()));
+    let observations = Arc::new(AuditEventSpool::open(folder.path()));
     let mut auth =
         Authenticator::new(users.clone(), keys, observations).unwrap_or_else(|e| panic!("{e}"));
     auth.os_name = |uid| (uid < 2000).then(|| "alice".to_owned());

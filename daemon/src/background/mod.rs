@@ -3,7 +3,7 @@
 
 pub mod certificates;
 pub mod clock_and_edit_notices;
-pub mod clock_and_problem_events;
+pub mod cluster_event_detection;
 pub mod cluster_yaml;
 mod cluster_yaml_edit_diff;
 pub mod disk_space_monitor;
@@ -14,6 +14,6 @@ mod leadership_events;
 pub mod managed_file_drift;
 pub mod membership;
 pub mod notification_feeds;
-pub mod observation_sender;
+pub mod observed_event_sender;
 pub mod output_replication;
 pub mod postgres_agent_supervisor;

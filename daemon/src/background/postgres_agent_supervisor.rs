@@ -5,7 +5,7 @@
 //! PostgreSQL server exits. A database therefore outlives the daemon, and an instance that the
 //! replicated state does not list is left alone.
 
-use crate::engine::{Engine, postgres_process};
+use crate::engine::{Engine, postgres_child_process};
 use crate::state::task_supervisor::exit_on_task_panic;
 use std::collections::BTreeMap;
 use std::io;
@@ -86,7 +86,8 @@ fn build_agent_input(
     let spec = PostgresInstanceSpec::for_node(database, node, raft_id, has_master)?;
     // After `recover` or `restore`, a database is frozen (held) and may have lost its passwords.
     // Its agents need no passwords in that state, so empty ones are used.
-    let passwords = postgres_process::decrypt_database_passwords(engine, state, &database.name);
+    let passwords =
+        postgres_child_process::decrypt_database_passwords(engine, state, &database.name);
     let passwords =
         passwords.or(database.is_held_after_recovery().then(DatabasePasswords::default))?;
     let settings = engine.settings.load();
@@ -105,7 +106,8 @@ fn build_agent_input(
         parameters: database.tuning_parameters(),
         superuser_password: passwords.superuser,
         archive: database.active_wal_archive().and_then(|archive| {
-            let store = postgres_process::backup_store_with_keys(engine, state, &archive.volume)?;
+            let store =
+                postgres_child_process::backup_store_with_keys(engine, state, &archive.volume)?;
             Some((archive.name.clone(), store))
         }),
     })
@@ -137,7 +139,8 @@ async fn run_agent_process(
 ) -> io::Result<()> {
     let program = engine.host.daemon_binary_path();
     let mut child =
-        postgres_process::postgres_helper_command(program, tiebeamd_postgres::AGENT).spawn()?;
+        postgres_child_process::postgres_helper_command(program, tiebeamd_postgres::AGENT)
+            .spawn()?;
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut stdin, stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     let write = async {

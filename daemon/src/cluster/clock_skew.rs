@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::node_observation::CLOCK_SLACK_US;
+use tiebeam_core::node_audit_events::CLOCK_SLACK_US;
 use tiebeam_proto::time::Time;
 
 /// A clock with a larger offset than this is suspect.

@@ -7,28 +7,28 @@
 //! `open_snapshot_files` serves snapshots, and `pending_snapshot_offer` holds the snapshot that
 //! this node must fetch. `clock_skew` compares wall clocks.
 
+mod apply_waiters;
 pub mod clock_skew;
-mod commit_waiters;
 mod forwarded_call_registry;
 pub mod master_succession;
+mod member_progress_report;
 pub mod open_snapshot_files;
 pub mod peer;
 pub mod peer_download;
 pub mod peer_rpc;
 pub mod pending_snapshot_offer;
-mod progress_report;
 pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
-use crate::cluster::peer::{PeerAddressAndKey, PeerMembershipSource, Peers};
-use crate::state::applied_state::AppliedStatePublisher;
+use crate::cluster::peer::{PeerDialTarget, PeerMembershipSource, Peers};
+use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
-use commit_waiters::ClusterWideApplyWaiters;
+use apply_waiters::ClusterWideApplyWaiters;
 use forwarded_call_registry::ForwardedCalls;
+pub use member_progress_report::{DurableHistoryRangesReport, MemberProgressReport};
 use open_snapshot_files::OpenSnapshotFileCache;
 use pending_snapshot_offer::SnapshotOfferSlot;
-pub use progress_report::{DurableHistoryRangesReport, MemberProgressReport};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -39,10 +39,10 @@ use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::membership::RaftId;
 use tiebeam_executor::change_propagation_wait::{
-    self, MemberApplyWaitTracker, MemberProgressSource,
+    self, MemberApplyProgressSource, MemberApplyWaitTracker,
 };
-use tiebeam_replica::LogPosition;
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::RaftLogPosition;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tokio::sync::{Notify, watch};
 
 /// Frame kind of a raft message.
@@ -109,7 +109,7 @@ impl RaftPeerSender for ClusterRaftSender {
         }
     }
 
-    fn fetch_snapshot(&self, position: LogPosition) {
+    fn fetch_snapshot(&self, position: RaftLogPosition) {
         self.0.snapshot_offers.replace_offer(position);
     }
 
@@ -127,7 +127,7 @@ impl PeerMembershipSource for ClusterHandle {
         self.cluster_id.clone()
     }
 
-    fn other_members(&self) -> Vec<PeerAddressAndKey> {
+    fn other_members(&self) -> Vec<PeerDialTarget> {
         let state = self.applied.state();
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
@@ -135,7 +135,7 @@ impl PeerMembershipSource for ClusterHandle {
                 let overridden = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
                 let address = overridden.or_else(|| member_address(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
-                Some(PeerAddressAndKey { raft_id: member.raft_id, key_hash, address })
+                Some(PeerDialTarget { raft_id: member.raft_id, key_hash, address })
             })
             .collect()
     }
@@ -358,7 +358,7 @@ impl ClusterHandle {
     }
 
     /// The members' progress as the master knows it in this term.
-    pub fn member_progress_source(&self, term: u64) -> impl MemberProgressSource {
+    pub fn member_progress_source(&self, term: u64) -> impl MemberApplyProgressSource {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
@@ -470,7 +470,7 @@ impl ClusterHandle {
     /// Collects the durable range of each member's history. This node's range is taken from the
     /// report `own`.
     pub fn durable_history_ranges(&self, own: MemberProgressReport) -> DurableHistoryRangesReport {
-        let range_of = |report: &MemberProgressReport| DurableHistoryRange {
+        let range_of = |report: &MemberProgressReport| DurableJobHistoryRange {
             from: report.history_from,
             to: report.history_to,
         };

@@ -65,14 +65,14 @@ pub fn is_newest_snapshot(data: &Path, index: u64) -> bool {
 mod tests {
     use super::*;
     use std::os::unix::fs::FileExt;
-    use tiebeam_replica::LogPosition;
+    use tiebeam_replica::RaftLogPosition;
     use tiebeam_replica::snapshot::SnapshotMeta;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
     fn corrupt_snapshot_is_detected() {
         let folder = ScratchFolder::new();
-        let mark = LogPosition { index: 7, term: 1 };
+        let mark = RaftLogPosition { index: 7, term: 1 };
         let data = folder.path();
         let meta = SnapshotMeta { position: mark, ..SnapshotMeta::default() };
         snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")

@@ -9,7 +9,7 @@ use super::peer_rpc::{self, PeerRpcError, RESPONSE_TIMEOUT};
 use bytes::Bytes;
 use std::io;
 use std::time::Duration;
-use tiebeamd_store::incoming_file::IncomingFile;
+use tiebeamd_store::incoming_file::HashingTempFile;
 
 pub struct PeerDownloadRequest<'a> {
     /// The member to ask. With `None`, each chunk comes from the first member that has it.
@@ -32,7 +32,7 @@ pub enum PeerDownloadError {
         #[source]
         source: PeerRpcError,
         /// The bytes so far, with which the download can be resumed.
-        partial: Box<IncomingFile>,
+        partial: Box<HashingTempFile>,
     },
     #[error("it cannot be written")]
     Write(#[source] io::Error),
@@ -44,7 +44,7 @@ pub enum PeerDownloadError {
 }
 
 /// Appends a chunk on a thread that may block.
-pub async fn append_chunk(mut file: IncomingFile, chunk: Bytes) -> io::Result<IncomingFile> {
+pub async fn append_chunk(mut file: HashingTempFile, chunk: Bytes) -> io::Result<HashingTempFile> {
     tokio::task::spawn_blocking(move || file.append(&chunk).map(|()| file)).await?
 }
 
@@ -69,9 +69,9 @@ impl ClusterHandle {
     pub async fn download(
         &self,
         wanted: &PeerDownloadRequest<'_>,
-        mut file: IncomingFile,
+        mut file: HashingTempFile,
         mut may_continue: impl FnMut() -> bool,
-    ) -> Result<IncomingFile, PeerDownloadError> {
+    ) -> Result<HashingTempFile, PeerDownloadError> {
         let mut next = Some(self.request_chunk(wanted, file.bytes()).await);
         while let Some(received) = next {
             if !may_continue() {

@@ -2,31 +2,31 @@
 
 use super::lock;
 use std::sync::Mutex;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tokio::sync::Notify;
 
 /// Holds the pending snapshot offer.
 #[derive(Default)]
 pub struct SnapshotOfferSlot {
-    wanted: Mutex<Option<LogPosition>>,
+    wanted: Mutex<Option<RaftLogPosition>>,
     /// Notified when a new offer arrives.
     pub changed: Notify,
 }
 
 impl SnapshotOfferSlot {
     /// Replaces the pending offer.
-    pub fn replace_offer(&self, position: LogPosition) {
+    pub fn replace_offer(&self, position: RaftLogPosition) {
         *lock(&self.wanted) = Some(position);
         self.changed.notify_one();
     }
 
     /// The pending offer, if any.
-    pub fn current(&self) -> Option<LogPosition> {
+    pub fn current(&self) -> Option<RaftLogPosition> {
         *lock(&self.wanted)
     }
 
     /// Clears an offer that was fetched or abandoned, unless a newer one has replaced it.
-    pub fn clear(&self, position: LogPosition) {
+    pub fn clear(&self, position: RaftLogPosition) {
         let mut wanted = lock(&self.wanted);
         if *wanted == Some(position) {
             *wanted = None;

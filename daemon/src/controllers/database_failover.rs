@@ -18,7 +18,7 @@ use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_databases::database_config::{self, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
-use tiebeam_databases::wal_archive::WalArchiveConfig;
+use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The longest pause between two rounds of failover decisions. A new instance status or an applied

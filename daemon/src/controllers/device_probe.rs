@@ -4,9 +4,11 @@
 //! results stay in the cache of the probe process, from which the web console's overview is served.
 
 use crate::engine::Engine;
-use crate::engine::device_states::{ProbedDeviceState, ProbedDeviceStates, is_in_maintenance};
-use crate::pipeline::job_environment::JobNonceAndLiveJob;
+use crate::engine::probed_device_states::{
+    ProbedDeviceState, ProbedDeviceStates, is_in_maintenance,
+};
 use crate::pipeline::job_function_runner::run_job_function;
+use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,7 +42,7 @@ async fn probe_all_devices(engine: &Arc<Engine>) -> Option<ProbedDeviceStates> {
         ("checks".to_owned(), json!(["state"])),
         ("max_age_s".to_owned(), json!(0)),
     ]);
-    let context = JobNonceAndLiveJob { nonce: String::new(), live: None };
+    let context = JobExecutionIdentity { nonce: String::new(), live: None };
     let before = engine.applied.state();
     let plan = run_job_function(engine, job, "root", &params, before.clone(), context, false).await;
     let after = engine.applied.state();

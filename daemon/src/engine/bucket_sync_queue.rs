@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, BucketFiles};
-use tiebeamd_store::keyed_limiter::OneTaskPerKeyLimiter;
+use tiebeamd_store::keyed_concurrency_limiter::OneTaskPerKeyLimiter;
 use tokio::sync::Notify;
 
 pub struct LocalBucketFileSyncQueue {

@@ -12,7 +12,7 @@ use tiebeam_databases::agent_protocol::{
     ObservedPostgresInstance, PostgresInstanceRole, PostgresInstanceStatus,
 };
 use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
 use tokio::sync::watch;
 
 /// A node answers the master's poll after this time, even if no status has changed.
@@ -147,17 +147,13 @@ impl Engine {
     }
 
     /// Combines a database with the statuses that this master has collected.
-    pub fn database_health(
-        &self,
-        state: &State,
-        database: ResolvedDatabase,
-    ) -> DatabaseWithInstanceStatuses {
+    pub fn database_health(&self, state: &State, database: ResolvedDatabase) -> DatabaseHealthView {
         let observe =
             |node| (node, self.database_instance_status(state, &database.config.id, node));
         let instance_nodes = database.instance_nodes();
         let observed = database.agent_nodes().into_iter().map(observe);
         let (instances, spares) = observed.partition(|(node, _)| instance_nodes.contains(node));
-        DatabaseWithInstanceStatuses { database, instances, spares }
+        DatabaseHealthView { database, instances, spares }
     }
 
     /// Whether this node's instance of a database takes writes, as far as this node can know.

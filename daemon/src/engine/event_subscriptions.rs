@@ -185,7 +185,7 @@ pub fn format_cursor(cursor: (u64, u32)) -> String {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SubscriberCursor {
+pub struct EventSubscriptionCursor {
     /// The position of the last delivered event.
     pub cursor: (u64, u32),
     /// The total number of progress updates published when the subscriber reached this position.
@@ -208,7 +208,7 @@ struct SubscriptionTable {
 struct PolledEventSubscription {
     user: String,
     filter: SubscriptionFilter,
-    at: SubscriberCursor,
+    at: EventSubscriptionCursor,
     last_used: Instant,
 }
 
@@ -225,7 +225,7 @@ impl PolledEventSubscriptions {
         &self,
         user: &str,
         filter: SubscriptionFilter,
-        at: SubscriberCursor,
+        at: EventSubscriptionCursor,
     ) -> Result<String, RpcError> {
         let mut table = self.table();
         table.by_id.retain(|_, subscription| subscription.last_used.elapsed() < IDLE_TIMEOUT);
@@ -256,7 +256,7 @@ impl PolledEventSubscriptions {
         &self,
         user: &str,
         id: &str,
-    ) -> Result<(SubscriptionFilter, SubscriberCursor), RpcError> {
+    ) -> Result<(SubscriptionFilter, EventSubscriptionCursor), RpcError> {
         let mut table = self.table();
         let found = table.by_id.get_mut(id).filter(|subscription| subscription.user == user);
         let unknown = || {
@@ -270,7 +270,7 @@ impl PolledEventSubscriptions {
     }
 
     /// Stores the position up to which a subscription has been read.
-    pub fn advance_cursor(&self, id: &str, at: SubscriberCursor) {
+    pub fn advance_cursor(&self, id: &str, at: EventSubscriptionCursor) {
         if let Some(stored) = self.table().by_id.get_mut(id) {
             stored.at = at;
             stored.last_used = Instant::now();

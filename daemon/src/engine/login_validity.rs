@@ -1,7 +1,7 @@
 //! Checks logins against the newest State, to find those that were revoked or have expired.
 
 use super::Engine;
-use super::hourly_quota::PerUserHourlyQuota;
+use super::per_user_hourly_quota::PerUserHourlyQuota;
 use super::propose_to_master::propose_via_master;
 use crate::auth;
 use std::sync::{Arc, LazyLock};

@@ -5,39 +5,39 @@
 //! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
+pub mod account_job_ownership;
 pub mod background_task_errors;
 pub mod bucket_sync_queue;
 pub mod cluster_yaml_revision;
 pub mod config_read_permission;
 pub mod config_secrets;
 pub mod database_statuses;
-pub mod device_states;
 pub mod event_subscriptions;
-pub mod history_scan;
-pub mod hourly_quota;
-pub mod inflight_locks;
-pub mod job_ownership;
-pub mod login_account_lookup;
-pub mod login_codes;
 pub mod login_validity;
-pub mod postgres_process;
+pub mod one_time_browser_codes;
+pub mod per_user_hourly_quota;
+pub mod postgres_child_process;
 pub mod probe_process;
+pub mod probed_device_states;
 pub mod propose_to_master;
+pub mod proposed_job_locks;
 pub mod record_lookup;
+pub mod replicated_user_directory;
+pub mod timeline_history_scan;
 pub mod unrecorded_read_results;
 pub mod waiting_call_limits;
 
 use crate::auth::Authenticator;
 use crate::engine::cluster_yaml_revision::ClusterYamlRevisionWatch;
-use crate::engine::inflight_locks::InflightJobLockTable;
-use crate::engine::unrecorded_read_results::UnrecordedReadResultStore;
-use crate::engine::waiting_call_limits::WaitingCallLimiter;
+use crate::engine::proposed_job_locks::InflightJobLockTable;
+use crate::engine::unrecorded_read_results::ReadJobResultCache;
+use crate::engine::waiting_call_limits::JobWaiterLimiter;
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
-use crate::local::observation_spool::ObservationSpool;
+use crate::local::observation_spool::AuditEventSpool;
 use crate::local::settings::Settings;
-use crate::state::applied_state::AppliedStatePublisher;
+use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::Proposer;
 use crate::state::raft_role::RaftLeadershipView;
@@ -81,34 +81,34 @@ pub struct Engine {
     pub probe: probe_process::DeviceProbeProcessHandle,
     /// The device states from the last periodic probe. `None` unless this node is the master and
     /// `devices.probe_every_s` is set.
-    pub device_states: arc_swap::ArcSwapOption<device_states::ProbedDeviceStates>,
+    pub device_states: arc_swap::ArcSwapOption<probed_device_states::ProbedDeviceStates>,
     pub database_statuses: database_statuses::LatestPostgresInstanceStatuses,
     /// This member's firmware images and bucket files.
-    pub file_store: Arc<tiebeamd_store::file_store::FirmwareAndBucketFileStore>,
+    pub file_store: Arc<tiebeamd_store::file_store::ContentAddressedFileStore>,
     /// The bucket files that this member still has to fetch, copy or remove.
     pub pending_files: bucket_sync_queue::LocalBucketFileSyncQueue,
     /// The last errors of the background work that this master is retrying.
     pub background_task_errors: background_task_errors::LastErrorByTask,
     /// One-time codes for console logins and downloads.
-    pub codes: login_codes::OneTimeBrowserCodes,
+    pub codes: one_time_browser_codes::OneTimeBrowserCodes,
     /// Events and logins that this node observed and that may not be replicated yet.
-    pub observations: Arc<ObservationSpool>,
+    pub observations: Arc<AuditEventSpool>,
     /// Authenticates callers.
     pub auth: Authenticator,
     /// The locks of jobs whose changes have been proposed but not yet applied.
     pub inflight_locks: InflightJobLockTable,
     /// Results of unrecorded (volatile) read jobs, which have no history record.
-    pub volatile: UnrecordedReadResultStore,
+    pub volatile: ReadJobResultCache,
     /// Event subscriptions of polling clients.
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
-    pub wait_limits: Arc<WaitingCallLimiter>,
+    pub wait_limits: Arc<JobWaiterLimiter>,
     /// Caches the number of the first job that each account owns.
-    pub first_jobs: job_ownership::FirstJobByAccountCache,
+    pub first_jobs: account_job_ownership::JobOwnershipCutoffCache,
     /// Per-user quota for the bytes of large parameters that read jobs add to the history.
-    pub read_parameters: hourly_quota::PerUserHourlyQuota,
+    pub read_parameters: per_user_hourly_quota::PerUserHourlyQuota,
     /// Per-user quota for logouts. Each logout adds a revoked token to the replicated state, so the
     /// quota applies while that list is nearly full.
-    pub logouts: hourly_quota::PerUserHourlyQuota,
+    pub logouts: per_user_hourly_quota::PerUserHourlyQuota,
     pub published: ClusterYamlRevisionWatch,
     /// Monitors the free disk space.
     pub space: Arc<DiskSpaceMonitor>,
@@ -116,7 +116,7 @@ pub struct Engine {
     /// The certificate that clients see.
     pub tls: Arc<ClientListenerTlsConfig>,
     /// The certificate that peers see.
-    pub peer_tls: Arc<crate::cluster::peer::PeerTls>,
+    pub peer_tls: Arc<crate::cluster::peer::ReloadablePeerTlsConfig>,
     /// Cancelled when the node begins to shut down.
     pub stop: CancellationToken,
     /// When the daemon started.

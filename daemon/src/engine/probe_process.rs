@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{DevicePollResult, ProbeProcessPollRequest};
+use tiebeam_devices::probe_protocol::{DevicePollResult, ProbeRequestEnvelope};
 use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -74,7 +74,7 @@ impl DeviceProbeProcessHandle {
     ///
     /// # Errors
     /// The probe cannot be started, has exited, or does not respond.
-    pub async fn request(&self, mut request: ProbeProcessPollRequest) -> DevicePollResult {
+    pub async fn request(&self, mut request: ProbeRequestEnvelope) -> DevicePollResult {
         let failed = |why: &str| {
             DeviceCheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
         };

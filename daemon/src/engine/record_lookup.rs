@@ -14,7 +14,7 @@ use tiebeamd_store::history::HistoryError;
 /// This node's history is damaged, or has a gap that may contain the requested record.
 #[derive(Debug, thiserror::Error)]
 #[error("this node's history cannot be read here; history_verify and `tiebeamd check` say where")]
-pub struct HistoryUnreadable;
+pub struct HistoryUnreadableError;
 
 impl Engine {
     /// The ids of a job's ancestors, starting with its parent.
@@ -31,7 +31,7 @@ impl Engine {
     pub fn job_record(
         &self,
         id: &str,
-    ) -> Result<Option<(Arc<JobRecord>, bool)>, HistoryUnreadable> {
+    ) -> Result<Option<(Arc<JobRecord>, bool)>, HistoryUnreadableError> {
         let state = self.applied.state();
         if let Some(job) = state.live_job(id) {
             return Ok(Some((job.record.clone(), job.has_ended())));
@@ -46,7 +46,7 @@ impl Engine {
     pub fn archived_job_record(
         &self,
         id: &str,
-    ) -> Result<Option<Arc<JobRecord>>, HistoryUnreadable> {
+    ) -> Result<Option<Arc<JobRecord>>, HistoryUnreadableError> {
         if tiebeam_core::live_job::parse_job_id(id).is_none() {
             return Ok(None);
         }
@@ -56,12 +56,12 @@ impl Engine {
             || {
                 self.history.job_record(id).map_err(|error| {
                     tracing::error!(job = id, error = %report::chain(&error), "history");
-                    HistoryUnreadable
+                    HistoryUnreadableError
                 })
             },
         )?;
         let Some(archived) = found else { return Ok(None) };
-        parse_record(&archived).map(Some).ok_or(HistoryUnreadable)
+        parse_record(&archived).map(Some).ok_or(HistoryUnreadableError)
     }
 }
 
@@ -70,11 +70,11 @@ impl Engine {
 /// record. A gap that opens later removes no records.
 fn lookup_or_fail_on_gap<T>(
     has_gap: impl FnOnce() -> bool,
-    lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
-) -> Result<Option<T>, HistoryUnreadable> {
+    lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadableError>,
+) -> Result<Option<T>, HistoryUnreadableError> {
     let may_be_missed = has_gap();
     match lookup()? {
-        None if may_be_missed => Err(HistoryUnreadable),
+        None if may_be_missed => Err(HistoryUnreadableError),
         found => Ok(found),
     }
 }
@@ -187,12 +187,13 @@ mod tests {
         assert!(matches!(lookup_or_fail_on_gap(has_gap, lookup), Ok(Some(7))));
         assert!(matches!(
             lookup_or_fail_on_gap(|| true, || Ok(None::<u8>)),
-            Err(HistoryUnreadable)
+            Err(HistoryUnreadableError)
         ));
         assert!(matches!(lookup_or_fail_on_gap(|| false, || Ok(None::<u8>)), Ok(None)));
         assert!(matches!(lookup_or_fail_on_gap(|| true, || Ok(Some(7))), Ok(Some(7))));
         assert!(
-            lookup_or_fail_on_gap(|| false, || Err::<Option<u8>, _>(HistoryUnreadable)).is_err()
+            lookup_or_fail_on_gap(|| false, || Err::<Option<u8>, _>(HistoryUnreadableError))
+                .is_err()
         );
     }
 }

@@ -17,27 +17,27 @@ const IDS_PER_RUN: u64 = 1_000_000_000;
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// The in-memory store for the results of unrecorded (volatile) read jobs.
-pub struct UnrecordedReadResultStore {
+pub struct ReadJobResultCache {
     node: u32,
-    inner: Mutex<VolatileReadJobResultQueues>,
+    inner: Mutex<ReadJobCacheState>,
 }
 
 #[derive(Default)]
-struct VolatileReadJobResultQueues {
+struct ReadJobCacheState {
     last: u64,
     /// Results of `job_start`, which their callers have not fetched yet.
-    undelivered: ReadOnlyJobResultCacheQueue,
+    undelivered: ReadJobResultQueue,
     /// Results of `job_exec`, which their callers have already received.
-    delivered: ReadOnlyJobResultCacheQueue,
+    delivered: ReadJobResultQueue,
 }
 
 #[derive(Default)]
-struct ReadOnlyJobResultCacheQueue {
+struct ReadJobResultQueue {
     bytes: usize,
-    results: VecDeque<UnrecordedReadResult>,
+    results: VecDeque<CachedReadJobResult>,
 }
 
-struct UnrecordedReadResult {
+struct CachedReadJobResult {
     created: Instant,
     user: String,
     id: String,
@@ -45,22 +45,19 @@ struct UnrecordedReadResult {
     json: Vec<u8>,
 }
 
-impl UnrecordedReadResultStore {
+impl ReadJobResultCache {
     /// Creates an empty store whose job ids are derived from `term`, the raft term in which this
     /// node started. Only a leader issues job ids, so a node that has issued any restarts in a
     /// later term and never reuses an id.
-    pub fn new(node: u32, term: u64) -> UnrecordedReadResultStore {
+    pub fn new(node: u32, term: u64) -> ReadJobResultCache {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
-        UnrecordedReadResultStore {
+        ReadJobResultCache {
             node,
-            inner: Mutex::new(VolatileReadJobResultQueues {
-                last,
-                ..VolatileReadJobResultQueues::default()
-            }),
+            inner: Mutex::new(ReadJobCacheState { last, ..ReadJobCacheState::default() }),
         }
     }
 
-    fn lock_results(&self) -> MutexGuard<'_, VolatileReadJobResultQueues> {
+    fn lock_results(&self) -> MutexGuard<'_, ReadJobCacheState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +76,7 @@ impl UnrecordedReadResultStore {
         let Ok(json) = serde_json::to_vec(result) else { return };
         let user = user.to_owned();
         let id = result.result_jobid.clone();
-        let entry = UnrecordedReadResult { created: Instant::now(), user, id, json };
+        let entry = CachedReadJobResult { created: Instant::now(), user, id, json };
         let mut stored = self.lock_results();
         match delivered {
             true => stored.delivered.push_and_evict(entry),
@@ -90,7 +87,7 @@ impl UnrecordedReadResultStore {
     /// Returns the result with this job id, if the result belongs to `user` and has not expired.
     pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
         let stored = self.lock_results();
-        let fits = |one: &&UnrecordedReadResult| {
+        let fits = |one: &&CachedReadJobResult| {
             one.id == id && one.user == user && one.created.elapsed() <= RESULT_TTL
         };
         let mut all = stored.undelivered.results.iter().chain(&stored.delivered.results);
@@ -98,8 +95,8 @@ impl UnrecordedReadResultStore {
     }
 }
 
-impl ReadOnlyJobResultCacheQueue {
-    fn push_and_evict(&mut self, entry: UnrecordedReadResult) {
+impl ReadJobResultQueue {
+    fn push_and_evict(&mut self, entry: CachedReadJobResult) {
         self.bytes += entry.json.len();
         self.results.push_back(entry);
         while self.results.len() > RESULTS_MAX
@@ -128,7 +125,7 @@ mod tests {
 
     #[test]
     fn ids_are_not_reused_after_a_restart() {
-        let first = |term| UnrecordedReadResultStore::new(11, term).next_id();
+        let first = |term| ReadJobResultCache::new(11, term).next_id();
         assert_eq!(first(1), "11.v1", "a new cluster");
         assert_ne!(first(2), first(3));
         assert!(is_unrecorded_job_id(&first(1_000_000)));
@@ -136,7 +133,7 @@ mod tests {
 
     #[test]
     fn delivered_results_do_not_evict_undelivered_ones() {
-        let results = UnrecordedReadResultStore::new(11, 1);
+        let results = ReadJobResultCache::new(11, 1);
         let result = |bytes: usize| {
             let mut result = ResultObject::finished(&results.next_id(), Outcome::Ok, None);
             result.result_output = Some("x".repeat(bytes).into());

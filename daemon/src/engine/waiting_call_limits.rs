@@ -7,24 +7,24 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Counts the waiting calls, per user and in total.
 #[derive(Default)]
-pub struct WaitingCallLimiter {
-    inner: Mutex<WaitingCallCounts>,
+pub struct JobWaiterLimiter {
+    inner: Mutex<JobWaiterCounts>,
 }
 
 #[derive(Default)]
-struct WaitingCallCounts {
+struct JobWaiterCounts {
     all: usize,
     by_user: HashMap<String, usize>,
 }
 
 /// Counts one waiting call until it is dropped.
-pub struct WaitingCallPermit {
-    waiting: Arc<WaitingCallLimiter>,
+pub struct JobWaiterPermit {
+    waiting: Arc<JobWaiterLimiter>,
     user: String,
 }
 
-impl WaitingCallLimiter {
-    fn lock_counts(&self) -> MutexGuard<'_, WaitingCallCounts> {
+impl JobWaiterLimiter {
+    fn lock_counts(&self) -> MutexGuard<'_, JobWaiterCounts> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -32,10 +32,7 @@ impl WaitingCallLimiter {
     ///
     /// # Errors
     /// `too_busy` if the user's or the node's limit is reached.
-    pub fn acquire(
-        self: &Arc<WaitingCallLimiter>,
-        user: &str,
-    ) -> Result<WaitingCallPermit, RpcError> {
+    pub fn acquire(self: &Arc<JobWaiterLimiter>, user: &str) -> Result<JobWaiterPermit, RpcError> {
         let mut counts = self.lock_counts();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);
         if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
@@ -48,7 +45,7 @@ impl WaitingCallLimiter {
         }
         counts.all += 1;
         *counts.by_user.entry(user.to_owned()).or_default() += 1;
-        Ok(WaitingCallPermit { waiting: self.clone(), user: user.to_owned() })
+        Ok(JobWaiterPermit { waiting: self.clone(), user: user.to_owned() })
     }
 
     /// The number of waiting calls.
@@ -57,7 +54,7 @@ impl WaitingCallLimiter {
     }
 }
 
-impl Drop for WaitingCallPermit {
+impl Drop for JobWaiterPermit {
     fn drop(&mut self) {
         let mut counts = self.waiting.lock_counts();
         counts.all -= 1;
@@ -76,11 +73,11 @@ mod tests {
 
     #[test]
     fn refusal_names_the_limit_that_was_reached() {
-        let waiting = Arc::new(WaitingCallLimiter::default());
+        let waiting = Arc::new(JobWaiterLimiter::default());
         let refused = |user: &str| waiting.acquire(user).map(drop).map_err(|error| error.message);
         let begin = |user: String| (0..WAITING_PER_USER_MAX).map(move |_| user.clone());
         let users = WAITING_PER_NODE_MAX / WAITING_PER_USER_MAX;
-        let calls: Vec<WaitingCallPermit> = (0..users)
+        let calls: Vec<JobWaiterPermit> = (0..users)
             .flat_map(|nth| begin(format!("user{nth}")))
             .map(|user| waiting.acquire(&user).expect("there is room"))
             .collect();

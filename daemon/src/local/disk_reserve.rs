@@ -20,17 +20,17 @@ const BLOCK: u64 = 512;
 
 /// The file that reserves disk space in a data directory.
 #[derive(Debug)]
-pub struct DiskReserve {
+pub struct DiskReserveFile {
     path: PathBuf,
     held: u64,
 }
 
-impl DiskReserve {
+impl DiskReserveFile {
     /// Inspects the existing reserve file of a data directory, if there is one.
-    pub fn open(data: &Path) -> DiskReserve {
+    pub fn open(data: &Path) -> DiskReserveFile {
         let path = data.join(FILE);
         let held = size_if_fully_allocated(&path);
-        DiskReserve { path, held }
+        DiskReserveFile { path, held }
     }
 
     /// The number of reserved bytes.
@@ -92,7 +92,7 @@ mod tests {
     fn reserve_is_allocated_and_recreated_if_sparse() {
         let folder = ScratchFolder::new();
         let path = folder.path().join(FILE);
-        let mut reserve = DiskReserve::open(folder.path());
+        let mut reserve = DiskReserveFile::open(folder.path());
         assert_eq!(reserve.bytes(), 0);
         for bytes in [1 << 20, 3 << 20, 2 << 20] {
             reserve.resize(bytes).unwrap();
@@ -101,14 +101,14 @@ mod tests {
             assert!(facts.blocks() * BLOCK >= bytes);
             assert_eq!(facts.mode() & 0o7777, 0o600);
         }
-        assert_eq!(DiskReserve::open(folder.path()).bytes(), 2 << 20);
+        assert_eq!(DiskReserveFile::open(folder.path()).bytes(), 2 << 20);
         // Simulate a sparse copy of the file.
         fs::remove_file(&path).unwrap();
         fs::File::create(&path).unwrap().set_len(2 << 20).unwrap();
-        let mut reserve = DiskReserve::open(folder.path());
+        let mut reserve = DiskReserveFile::open(folder.path());
         assert_eq!(reserve.bytes(), 0);
         reserve.resize(1 << 20).unwrap();
-        assert_eq!(DiskReserve::open(folder.path()).bytes(), 1 << 20);
+        assert_eq!(DiskReserveFile::open(folder.path()).bytes(), 1 << 20);
         reserve.resize(0).unwrap();
         assert!(!path.exists());
     }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn allocation_that_leaves_a_sparse_file_is_an_error() {
         let folder = ScratchFolder::new();
-        let mut reserve = DiskReserve::open(folder.path());
+        let mut reserve = DiskReserveFile::open(folder.path());
         let extend_sparse = |path: &Path, bytes: u64| fs::File::create(path)?.set_len(bytes);
         let error = reserve.resize_with_allocator(1 << 20, extend_sparse).unwrap_err();
         assert_eq!((error.kind(), reserve.bytes()), (io::ErrorKind::Unsupported, 0));

@@ -7,7 +7,7 @@
 //! would create a record is refused. The freed space is used to finish jobs, take a snapshot, and
 //! then truncate the log and the history. The node stops only if a write still fails.
 
-use crate::local::disk_reserve::DiskReserve;
+use crate::local::disk_reserve::DiskReserveFile;
 use crate::local::settings::FreeDiskSpaceSettings;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -34,7 +34,7 @@ pub struct DiskSpaceMonitor {
 /// The emergency reserve file, and the last size for which allocating that file failed. Allocation
 /// is not retried with that size.
 struct DiskReserveState {
-    reserve: DiskReserve,
+    reserve: DiskReserveFile,
     failed_size: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ fn free_bytes_min(total_bytes: u64, disk: &FreeDiskSpaceSettings) -> u64 {
 impl DiskSpaceMonitor {
     /// Creates the monitor for a data directory, without measuring yet.
     pub fn new(data: &Path) -> DiskSpaceMonitor {
-        let reserve = DiskReserve::open(data);
+        let reserve = DiskReserveFile::open(data);
         DiskSpaceMonitor {
             data: data.to_owned(),
             enough: AtomicBool::new(true),
@@ -177,7 +177,8 @@ mod tests {
         let all = 1_000 * MIB;
         let measure = |free: u64, reserve: u64| {
             let given_back = space.update_from_free_space(free * MIB, all, &disk(reserve * MIB));
-            let held = crate::local::disk_reserve::DiskReserve::open(folder.path()).bytes() / MIB;
+            let held =
+                crate::local::disk_reserve::DiskReserveFile::open(folder.path()).bytes() / MIB;
             assert_eq!(space.reserve_bytes() / MIB, held);
             (given_back, space.has_enough_space(), space.is_exhausted(), held)
         };

@@ -3,7 +3,7 @@
 //!
 //! Each observation is appended as a row and synced at once, so that a killed node reports the row
 //! after its next start. The row stays until this node's State contains it. State detects
-//! duplicates by the row's number and the spool's random id ([`tiebeam_core::node_observation`]).
+//! duplicates by the row's number and the spool's random id ([`tiebeam_core::node_audit_events`]).
 //!
 //! A separate thread writes the file, so a hung or full disk delays no caller. Rows that could not
 //! be written are still in memory, and are reported to the cluster from there.
@@ -17,8 +17,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use tiebeam_core::node_observation::{
-    AuditObservation, AuditObservationBatch, AuditSpoolCursor, SpooledAuditObservation,
+use tiebeam_core::node_audit_events::{
+    AuditSpoolCursor, NodeAuditEvent, NodeAuditEventBatch, SpooledAuditEvent,
 };
 use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
@@ -36,7 +36,7 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// The first line of the file.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct ObservationSpoolHeader {
+struct AuditSpoolFileHeader {
     /// The spool's random id.
     file: String,
     /// The number of the next row.
@@ -45,9 +45,9 @@ struct ObservationSpoolHeader {
 
 /// The durable queue of events, logins and denied calls that this node observed and has yet to
 /// propose.
-pub struct ObservationSpool {
+pub struct AuditEventSpool {
     pending: Mutex<UnreplicatedAuditObservations>,
-    writer: mpsc::Sender<ObservationSpoolWrite>,
+    writer: mpsc::Sender<AuditSpoolWriteRequest>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
     /// Notified when an event is added, which should be proposed promptly.
@@ -59,7 +59,7 @@ pub struct ObservationSpool {
 struct UnreplicatedAuditObservations {
     file: String,
     next: u64,
-    rows: VecDeque<SpooledAuditObservation>,
+    rows: VecDeque<SpooledAuditEvent>,
     /// Logins and denied calls that did not fit into the spool. Only their number is kept, in one
     /// record for each kind of audit event.
     counts: BTreeMap<String, AuditRecord>,
@@ -67,17 +67,17 @@ struct UnreplicatedAuditObservations {
     bytes: usize,
 }
 
-enum ObservationSpoolWrite {
+enum AuditSpoolWriteRequest {
     /// Append these lines, and signal the oneshot channel once they are durable.
     Append(String, oneshot::Sender<()>),
     /// Replace the file's content with this string.
     Replace(String),
 }
 
-impl ObservationSpool {
+impl AuditEventSpool {
     /// Opens the spool and loads the rows that an earlier run left. Unreadable rows are skipped,
     /// because the end of the file may be torn.
-    pub fn open(data: &Path) -> ObservationSpool {
+    pub fn open(data: &Path) -> AuditEventSpool {
         let path = data.join(NAME);
         let text = std::fs::read(&path).unwrap_or_default();
         let mut pending = UnreplicatedAuditObservations::parse(&String::from_utf8_lossy(&text))
@@ -99,7 +99,7 @@ impl ObservationSpool {
         // If the thread cannot be started, the rows stay in memory and are reported from there.
         let started = thread.spawn(move || run_writer(&path, &writes, &flag));
         failed.store(started.is_err(), Ordering::Relaxed);
-        let observations = ObservationSpool {
+        let observations = AuditEventSpool {
             pending: Mutex::new(pending),
             writer,
             failed,
@@ -119,18 +119,18 @@ impl ObservationSpool {
     pub fn append_observations(
         &self,
         after: u64,
-        facts: Vec<AuditObservation>,
+        facts: Vec<NodeAuditEvent>,
     ) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let has_event = facts.iter().any(|fact| matches!(fact, AuditObservation::Event(_)));
-        let has_access = facts.iter().any(|fact| matches!(fact, AuditObservation::Access(_)));
+        let has_event = facts.iter().any(|fact| matches!(fact, NodeAuditEvent::Event(_)));
+        let has_access = facts.iter().any(|fact| matches!(fact, NodeAuditEvent::Access(_)));
         let mut pending = self.lock_pending();
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
         // Ignore a failed send. It happens only if the writer thread could not be started, and the
         // rows are then reported from memory.
-        let _ = self.writer.send(ObservationSpoolWrite::Append(lines, sender));
+        let _ = self.writer.send(AuditSpoolWriteRequest::Append(lines, sender));
         drop(pending);
         if has_event {
             self.event_added.notify_one();
@@ -173,18 +173,17 @@ impl ObservationSpool {
 
     /// The next batch of this node's spooled logins and events to propose to the raft log, or
     /// `None` if none are pending.
-    pub fn next_batch(&self, node: u32, after: u64) -> Option<AuditObservationBatch> {
+    pub fn next_batch(&self, node: u32, after: u64) -> Option<NodeAuditEventBatch> {
         let mut pending = self.lock_pending();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
-            let rows: Vec<AuditObservation> = counts.map(AuditObservation::Access).collect();
+            let rows: Vec<NodeAuditEvent> = counts.map(NodeAuditEvent::Access).collect();
             for fact in rows {
                 pending.push(after, fact);
             }
         }
-        let rows: Vec<SpooledAuditObservation> =
-            pending.rows.iter().take(BATCH_MAX).cloned().collect();
-        (!rows.is_empty()).then(|| AuditObservationBatch {
+        let rows: Vec<SpooledAuditEvent> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
+        (!rows.is_empty()).then(|| NodeAuditEventBatch {
             node,
             file: pending.file.clone(),
             rows,
@@ -208,8 +207,8 @@ impl ObservationSpool {
     pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
-            AuditObservation::Access(fact) => Some((row.number, fact.clone())),
-            AuditObservation::Event(_) => None,
+            NodeAuditEvent::Access(fact) => Some((row.number, fact.clone())),
+            NodeAuditEvent::Event(_) => None,
         });
         access.take(BATCH_MAX).collect()
     }
@@ -225,7 +224,7 @@ impl ObservationSpool {
     fn rewrite_file(&self, pending: &mut UnreplicatedAuditObservations) {
         let text = pending.serialize();
         pending.bytes = text.len();
-        let _ = self.writer.send(ObservationSpoolWrite::Replace(text));
+        let _ = self.writer.send(AuditSpoolWriteRequest::Replace(text));
     }
 }
 
@@ -233,10 +232,9 @@ impl UnreplicatedAuditObservations {
     /// Parses the file. Returns `None` if it has no valid header.
     fn parse(text: &str) -> Option<UnreplicatedAuditObservations> {
         let mut lines = text.lines();
-        let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
-        let rows =
-            lines.filter_map(|line| serde_json::from_str::<SpooledAuditObservation>(line).ok());
-        let rows: VecDeque<SpooledAuditObservation> = rows.collect();
+        let head: AuditSpoolFileHeader = serde_json::from_str(lines.next()?).ok()?;
+        let rows = lines.filter_map(|line| serde_json::from_str::<SpooledAuditEvent>(line).ok());
+        let rows: VecDeque<SpooledAuditEvent> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
         Some(UnreplicatedAuditObservations {
             file: head.file,
@@ -248,15 +246,15 @@ impl UnreplicatedAuditObservations {
 
     fn serialize(&self) -> String {
         let first = self.rows.front().map_or(self.next, |row| row.number);
-        let head = ObservationSpoolHeader { file: self.file.clone(), next: first };
+        let head = AuditSpoolFileHeader { file: self.file.clone(), next: first };
         let rows = self.rows.iter().map(json_line);
         std::iter::once(json_line(&head)).chain(rows).collect()
     }
 
     /// Queues an observation as a numbered row and returns its line. Returns `None` if the spool is
     /// full.
-    fn push(&mut self, after: u64, fact: AuditObservation) -> Option<String> {
-        if let (true, AuditObservation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
+    fn push(&mut self, after: u64, fact: NodeAuditEvent) -> Option<String> {
+        if let (true, NodeAuditEvent::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
             let audit = fact.audit.clone();
             let format = fact.format;
             let time = fact.time;
@@ -268,7 +266,7 @@ impl UnreplicatedAuditObservations {
         if self.rows.len() >= 2 * ROWS_MAX {
             return None;
         }
-        let row = SpooledAuditObservation { number: self.next, after, fact };
+        let row = SpooledAuditEvent { number: self.next, after, fact };
         self.next += 1;
         let text = json_line(&row);
         self.rows.push_back(row);
@@ -284,7 +282,7 @@ fn json_line<T: serde::Serialize>(value: &T) -> String {
 }
 
 /// The writer thread's loop. It ends when the channel is closed.
-fn run_writer(path: &Path, writes: &mpsc::Receiver<ObservationSpoolWrite>, failed: &AtomicBool) {
+fn run_writer(path: &Path, writes: &mpsc::Receiver<AuditSpoolWriteRequest>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
     while let Ok(request) = writes.recv() {
         let mut text = String::new();
@@ -294,11 +292,11 @@ fn run_writer(path: &Path, writes: &mpsc::Receiver<ObservationSpoolWrite>, faile
         // Batch all queued requests into one write and one sync.
         while let Some(request) = next {
             match request {
-                ObservationSpoolWrite::Append(lines, waiter) => {
+                AuditSpoolWriteRequest::Append(lines, waiter) => {
                     text.push_str(&lines);
                     waiters.push(waiter);
                 }
-                ObservationSpoolWrite::Replace(all) => {
+                AuditSpoolWriteRequest::Replace(all) => {
                     replacement = Some(all);
                     text.clear();
                 }
@@ -348,25 +346,25 @@ fn write_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::node_observation::NodeObservedClusterEvent;
+    use tiebeam_core::node_audit_events::NodeObservedClusterEvent;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
-    fn event(name: &str) -> AuditObservation {
-        AuditObservation::Event(NodeObservedClusterEvent {
+    fn event(name: &str) -> NodeAuditEvent {
+        NodeAuditEvent::Event(NodeObservedClusterEvent {
             event: name.into(),
             ..NodeObservedClusterEvent::default()
         })
     }
 
-    fn login_failed(nth: u64) -> AuditObservation {
-        AuditObservation::Access(AuditRecord {
+    fn login_failed(nth: u64) -> NodeAuditEvent {
+        NodeAuditEvent::Access(AuditRecord {
             audit: "login_failed".into(),
             count: nth,
             ..Default::default()
         })
     }
 
-    fn numbers(observations: &ObservationSpool) -> Vec<u64> {
+    fn numbers(observations: &AuditEventSpool) -> Vec<u64> {
         let batch = observations.next_batch(11, 0);
         batch.into_iter().flat_map(|told| told.rows).map(|row| row.number).collect()
     }
@@ -374,7 +372,7 @@ mod tests {
     #[test]
     fn rows_survive_a_kill_until_acknowledged() {
         let folder = ScratchFolder::new();
-        let observations = ObservationSpool::open(folder.path());
+        let observations = AuditEventSpool::open(folder.path());
         observations
             .append_observations(7, vec![event("a"), login_failed(1)])
             .blocking_recv()
@@ -385,7 +383,7 @@ mod tests {
         let path = folder.path().join(NAME);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"{\"number\":4,\"aft").unwrap();
-        let again = ObservationSpool::open(folder.path());
+        let again = AuditEventSpool::open(folder.path());
         let batch = again.next_batch(11, 9).unwrap();
         assert_eq!(
             batch.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
@@ -397,14 +395,14 @@ mod tests {
         assert_eq!(numbers(&again), [3]);
         again.append_observations(9, vec![event("c")]).blocking_recv().unwrap();
         assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
-        let last = ObservationSpool::open(folder.path()).next_batch(11, 9).unwrap();
+        let last = AuditEventSpool::open(folder.path()).next_batch(11, 9).unwrap();
         assert_eq!(last.file, batch.file);
     }
 
     #[test]
     fn overflow_counts_access_rows_and_still_stores_events() {
         let folder = ScratchFolder::new();
-        let observations = ObservationSpool::open(folder.path());
+        let observations = AuditEventSpool::open(folder.path());
         drop(
             observations
                 .append_observations(0, (0..ROWS_MAX as u64).map(|_| login_failed(1)).collect()),
@@ -420,7 +418,7 @@ mod tests {
             rows.extend(batch.rows);
         }
         assert_eq!(rows.len(), ROWS_MAX + 2);
-        let Some(AuditObservation::Access(sum)) = rows.pop().map(|row| row.fact) else {
+        let Some(NodeAuditEvent::Access(sum)) = rows.pop().map(|row| row.fact) else {
             panic!("no sum")
         };
         assert_eq!(sum.count, 7);
@@ -430,7 +428,7 @@ mod tests {
     #[test]
     fn access_rows_are_sent_unnumbered_at_old_feature_levels() {
         let folder = ScratchFolder::new();
-        let observations = ObservationSpool::open(folder.path());
+        let observations = AuditEventSpool::open(folder.path());
         observations
             .append_observations(0, vec![login_failed(1), event("a"), login_failed(2)])
             .blocking_recv()
@@ -441,7 +439,7 @@ mod tests {
         assert_eq!(numbers(&observations), [2]);
         observations.append_observations(0, vec![event("b")]).blocking_recv().unwrap();
         assert_eq!(
-            numbers(&ObservationSpool::open(folder.path())),
+            numbers(&AuditEventSpool::open(folder.path())),
             [2, 4],
             "they are not told again"
         );

@@ -5,7 +5,7 @@
 use crate::engine::Engine;
 use tiebeam_core::deferred_jobs::DEFERRED_MAX;
 use tiebeam_core::{Job, State};
-use tiebeam_executor::call_admission::AdmittedCall;
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
@@ -24,7 +24,7 @@ const REMEDIES_FOR_A_FULL_DISK: [&str; 3] = ["bucket_delete", "file_delete", "ma
 pub fn check_admission_limits(
     engine: &Engine,
     state: &State,
-    call: &AdmittedCall,
+    call: &AdmittedJobCall,
 ) -> Result<(), RpcError> {
     check_disk_space(engine, call)?;
     check_deferred_job_limit(state, call)?;
@@ -35,7 +35,7 @@ pub fn is_disk_full_error(error: &RpcError) -> bool {
     [FULL_DISK, NEARLY_FULL_DISK].contains(&error.message.as_str())
 }
 
-fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError> {
+fn check_disk_space(engine: &Engine, call: &AdmittedJobCall) -> Result<(), RpcError> {
     if engine.space.is_exhausted() {
         return Err(RpcError::new(ErrorCode::TooBusy, FULL_DISK)
             .hint("make room; reads with `volatile` go on, for they leave no record"));
@@ -48,7 +48,7 @@ fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError
         .hint("make room, or lower disk.free_bytes_min; reads go on"))
 }
 
-fn check_deferred_job_limit(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+fn check_deferred_job_limit(state: &State, call: &AdmittedJobCall) -> Result<(), RpcError> {
     let own = state.deferred.iter().filter(|job| *state.jobs[*job].record.user == *call.user);
     if call.kwargs.not_before.is_some() && own.count() >= DEFERRED_MAX {
         let text = format!("{DEFERRED_MAX} of your jobs wait for their time; cancel some");
@@ -62,7 +62,7 @@ fn check_deferred_job_limit(state: &State, call: &AdmittedCall) -> Result<(), Rp
 fn charge_read_job_history_quota(
     engine: &Engine,
     state: &State,
-    call: &AdmittedCall,
+    call: &AdmittedJobCall,
 ) -> Result<(), RpcError> {
     if call.declaration.kind != Kind::Read || state.may_issue_permits(&call.user) {
         return Ok(());
@@ -85,7 +85,7 @@ fn charge_read_job_history_quota(
 /// # Errors
 /// The parameters of this user's waiting jobs, or of all users' waiting jobs, would exceed their
 /// size limit.
-pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedJobCall) -> Result<(), RpcError> {
     let bytes = weight_of_members(&call.params);
     let has_to_wait = call.kwargs.not_before.is_some() || state.has_lock_conflict(&call.locks);
     if bytes <= SMALL_PARAMETERS_BYTES || !has_to_wait {

@@ -1,12 +1,12 @@
 //! Enforces `base_revision`, so that a change applies only to the configuration that its preview
 //! showed.
 
-use super::job_environment::{DaemonJobEnvironment, JobNonceAndLiveJob};
+use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_jobs::environment_traits::HistoryAccess;
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
+use tiebeam_jobs::environment_traits::HistoryAccessForJobs;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale_revision_error(why: String) -> RpcError {
@@ -17,7 +17,7 @@ fn stale_revision_error(why: String) -> RpcError {
 /// or if another job is about to change such a path.
 pub(super) fn check_base_revision(
     engine: &Arc<Engine>,
-    call: &AdmittedCall,
+    call: &AdmittedJobCall,
     state: &State,
     has_conflict: bool,
 ) -> Result<(), RpcError> {
@@ -27,7 +27,7 @@ pub(super) fn check_base_revision(
     }
     let environment = DaemonJobEnvironment::new(
         engine.clone(),
-        JobNonceAndLiveJob { nonce: String::new(), live: None },
+        JobExecutionIdentity { nonce: String::new(), live: None },
     );
     let base_tree = environment
         .config_at_revision(base)

@@ -1,6 +1,6 @@
 //! Gives jobs access to the bytes of the buckets' files and plug-ins.
 
-use super::job_environment::DaemonJobEnvironment;
+use super::job_runtime_services::DaemonJobEnvironment;
 use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::{upload_replication, with_file_store};
 use crate::cluster::peer_rpc;

@@ -6,7 +6,7 @@ use crate::background::output_replication::replicate;
 use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::pipeline::plugin_command::{self, CommandPrepareError};
+use crate::pipeline::plugin_command::{self, NodeCommandSetupError};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
@@ -22,10 +22,10 @@ use tiebeam_executor::command_agent::{
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
-use tiebeam_jobs::CommandRequest;
+use tiebeam_jobs::JobOsCommandRequest;
 use tiebeamd_host::{
-    CommandFenceResult, CommandProgramOrigin, CommandResultAndOutput, CommandRunnerError,
-    CommandStartRequest, ProcessSpawnSpec,
+    CommandFenceResult, CommandProgramOrigin, CommandRunnerError, CommandStartRequest,
+    NodeCommandResult, ProcessSpawnSpec,
 };
 
 /// The interval for polling whether this node has caught up.
@@ -186,8 +186,8 @@ fn clock_offset_from_master(engine: &Engine) -> Option<i64> {
 async fn replicate_output(
     engine: &Engine,
     tracker: &NodeCommandStateMachine,
-    end: CommandResultAndOutput,
-) -> CommandResultAndOutput {
+    end: NodeCommandResult,
+) -> NodeCommandResult {
     let sequence = tracker.command_id().0;
     let is_stopping = job_function_driver::should_stop_commands(
         &engine.applied.state(),
@@ -206,7 +206,7 @@ async fn replicate_output(
         }
         None => Vec::new(),
     };
-    CommandResultAndOutput { holders, ..end }
+    NodeCommandResult { holders, ..end }
 }
 
 async fn start_command(
@@ -217,7 +217,7 @@ async fn start_command(
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
     let opened = engine.keys.cluster.open(&command.spec).ok();
     let request = opened.and_then(|plain| serde_json::from_slice(plain.expose()).ok());
-    let Some(mut request): Option<CommandRequest> = request else {
+    let Some(mut request): Option<JobOsCommandRequest> = request else {
         return CommandAgentActionResult::Sealed;
     };
     let plugin = request.plugin.take();
@@ -232,10 +232,12 @@ async fn start_command(
     };
     match prepared {
         Ok(()) => {}
-        Err(CommandPrepareError::Refused(why)) => {
+        Err(NodeCommandSetupError::Refused(why)) => {
             return CommandAgentActionResult::StartRefused(why);
         }
-        Err(CommandPrepareError::Failed(why)) => return CommandAgentActionResult::StartFailed(why),
+        Err(NodeCommandSetupError::Failed(why)) => {
+            return CommandAgentActionResult::StartFailed(why);
+        }
     }
     if command.terms.expires
         && let Err(why) = super::device_request_deadline::apply_master_deadline(
@@ -257,7 +259,7 @@ async fn build_command_start(
     engine: &Engine,
     id: &str,
     command: &JobNodeCommand,
-    request: CommandRequest,
+    request: JobOsCommandRequest,
 ) -> CommandStartRequest {
     let mut spec = ProcessSpawnSpec::new(request.argv.iter().map(String::as_str));
     spec.env = request.env.clone();
@@ -273,7 +275,7 @@ async fn build_command_start(
     spec.leave_running = request.leave;
     let authority = match (request.act, request.volume) {
         (_, Some(operation)) => {
-            super::database_requests::prepare_volume_command(engine, *operation, &mut spec);
+            super::database_job_services::prepare_volume_command(engine, *operation, &mut spec);
             CommandProgramOrigin::BuiltIn
         }
         (Some(act), None) => {

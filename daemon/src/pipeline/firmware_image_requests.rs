@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
-    FirmwareTransferAttemptId, ImageDownloadCompleteness, LOAD_S,
+    FirmwareTransferAttemptId, FirmwareTransferCompleteness, LOAD_S,
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
-use tiebeamd_store::file_store::ImageTransferMarkerKind;
+use tiebeamd_store::file_store::FirmwareTransferMarkerKind;
 use tokio::io::AsyncWriteExt;
 
 /// Sends a request to a member's image store.
@@ -94,20 +94,20 @@ async fn query_or_close_image_transfer(
     engine: &Engine,
     attempt: FirmwareTransferAttemptId,
     closes: bool,
-) -> io::Result<ImageDownloadCompleteness> {
+) -> io::Result<FirmwareTransferCompleteness> {
     let name = transfer_marker_file_name(engine, attempt);
     with_file_store(engine, move |file_store| {
         if closes {
-            file_store.write_transfer_mark(&name, ImageTransferMarkerKind::Closed)?;
+            file_store.write_transfer_mark(&name, FirmwareTransferMarkerKind::Closed)?;
         }
         Ok(
             match (
-                file_store.has_transfer_mark(&name, ImageTransferMarkerKind::Asked)?,
-                file_store.has_transfer_mark(&name, ImageTransferMarkerKind::Whole)?,
+                file_store.has_transfer_mark(&name, FirmwareTransferMarkerKind::Asked)?,
+                file_store.has_transfer_mark(&name, FirmwareTransferMarkerKind::Whole)?,
             ) {
-                (_, true) => ImageDownloadCompleteness::Whole,
-                (true, _) => ImageDownloadCompleteness::Part,
-                _ => ImageDownloadCompleteness::Nothing,
+                (_, true) => FirmwareTransferCompleteness::Whole,
+                (true, _) => FirmwareTransferCompleteness::Part,
+                _ => FirmwareTransferCompleteness::Nothing,
             },
         )
     })

@@ -1,15 +1,15 @@
 //! Runs a job function once to produce a plan: the job's outcome and the changes that it would
 //! make.
 
-use super::job_environment::DaemonJobEnvironment;
+use super::job_runtime_services::DaemonJobEnvironment;
 use crate::engine::Engine;
-use crate::pipeline::job_environment::JobNonceAndLiveJob;
+use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
+use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_jobs::{Job, JobError, Run};
 
 /// Runs the job function against `state`. This never fails, because an error or a panic becomes a
@@ -20,9 +20,9 @@ pub async fn run_job_function(
     user: &str,
     params: &Params,
     state: Arc<State>,
-    facts: JobNonceAndLiveJob,
+    facts: JobExecutionIdentity,
     dry_run: bool,
-) -> JobReadsWritesAndOutput {
+) -> JobFunctionResult {
     let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
     environment.is_dry_run = dry_run;
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));

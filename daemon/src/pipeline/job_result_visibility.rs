@@ -2,10 +2,10 @@
 //! adds one-time secrets, such as join tokens, to the results of the caller's own jobs.
 
 use crate::engine::Engine;
-use crate::engine::record_lookup::HistoryUnreadable;
+use crate::engine::record_lookup::HistoryUnreadableError;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::raft_proposal::DerivedSecretRef;
+use tiebeam_core::raft_proposal::JobOutputSecretRef;
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{State, live_job};
 use tiebeam_proto::record::JobRecord;
@@ -34,7 +34,7 @@ pub fn visible_job_record(
 fn hide_job_unless_visible(
     viewer: &JobVisibilityScope,
     id: &str,
-    found: Result<ScannedHistoryRecord, HistoryUnreadable>,
+    found: Result<ScannedHistoryRecord, HistoryUnreadableError>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
         Ok(Some((record, ended))) if viewer.can_see_job(&record.user, &record.job) => {
@@ -96,7 +96,7 @@ fn add_one_time_secrets(
 
 /// Returns the job's one-time secrets that have not expired at cluster time `clock_us`. The caller
 /// supplies the time, because `state.clock_us` advances only when a log entry is applied.
-fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
+fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [JobOutputSecretRef] {
     let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);
     derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn secret_expires_while_the_cluster_is_idle() {
-        let secret = DerivedSecretRef {
+        let secret = JobOutputSecretRef {
             field: "token".into(),
             purpose: "join".into(),
             subject: "12".into(),
@@ -130,7 +130,7 @@ mod tests {
         let record = serde_json::from_value(tiebeamd_store::history::fixture::sample_job_record(3))
             .expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
-        let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadable>| {
+        let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadableError>| {
             hide_job_unless_visible(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
                 .map(drop)
                 .map_err(|error| error.code)
@@ -139,9 +139,13 @@ mod tests {
         let unknown = Err(ErrorCode::UnknownJobId);
         assert_eq!(lookup("eve", hidden()), unknown);
         assert_eq!(lookup("eve", Ok(None)), unknown);
-        assert_eq!(lookup("eve", Err(HistoryUnreadable)), unknown, "it may be one that never was");
         assert_eq!(
-            lookup("admin", Err(HistoryUnreadable)),
+            lookup("eve", Err(HistoryUnreadableError)),
+            unknown,
+            "it may be one that never was"
+        );
+        assert_eq!(
+            lookup("admin", Err(HistoryUnreadableError)),
             Err(ErrorCode::Internal),
             "nothing is hidden"
         );

@@ -1,5 +1,5 @@
 //! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and
-//! `job_environment` gives the job access to commands, child jobs and devices. `command_agent` runs
+//! `job_runtime_services` gives the job access to commands, child jobs and devices. `command_agent` runs
 //! the commands on every node.
 
 pub mod admission_limits;
@@ -8,14 +8,15 @@ mod bucket_file_access;
 pub(crate) mod child_job;
 pub mod command_agent;
 pub mod daemon_restart_request;
-pub mod database_requests;
+pub mod database_job_services;
 pub mod device_request_deadline;
 pub mod firmware_image_requests;
-pub mod job_environment;
+mod job_crypto_operations;
 pub mod job_function_runner;
 pub mod job_result_visibility;
+pub mod job_runtime_services;
 pub mod leadership_transfer;
-pub mod live_output;
+pub mod live_command_output;
 mod node_command_dispatch;
 pub mod plugin_command;
 pub mod probe_dispatch;
@@ -24,7 +25,6 @@ mod propose_job_entries;
 mod saved_plan_lookup;
 pub mod scheduled_run;
 pub mod scheduler;
-mod secrets_access;
 pub mod submit;
 mod template_rollout_command;
 mod wait_for_job_stop_or_key;

@@ -5,17 +5,19 @@
 //! [`tiebeam_executor::node_command_steps`] makes the decisions. This module provides the clock,
 //! the log and the waiting.
 
-use super::job_environment::RunningJobHandle;
+use super::job_runtime_services::RunningJobHandle;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::raft_proposal::{Body, CommandRunIntent, ExpireDeviceRequestProposal};
+use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommandIntentProposal};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::should_stop_commands;
-use tiebeam_executor::node_command_next_step::{self, CommandNodeLiveness, NextJobNodeCommandStep};
-use tiebeam_jobs::{CommandRequest, JobError};
+use tiebeam_executor::node_command_next_step::{
+    self, CommandNodeLiveness, NodeCommandDispatchStep,
+};
+use tiebeam_jobs::{JobError, JobOsCommandRequest};
 use tiebeam_proto::canonical;
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
@@ -32,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub async fn run_node_command(
     engine: &Arc<Engine>,
     RunningJobHandle { sequence, mut given_up, .. }: RunningJobHandle,
-    request: CommandRequest,
+    request: JobOsCommandRequest,
 ) -> Result<CommandRecord, JobError> {
     let plain = serde_json::to_value(&request)
         .map_err(|error| log_internal_error("write a command", &error))?;
@@ -57,20 +59,20 @@ pub async fn run_node_command(
             is_given_up,
             node,
         ) {
-            NextJobNodeCommandStep::Ended(record) => return Ok(*record),
-            NextJobNodeCommandStep::Refused(refusal) => return Err(refusal.into()),
+            NodeCommandDispatchStep::Ended(record) => return Ok(*record),
+            NodeCommandDispatchStep::Refused(refusal) => return Err(refusal.into()),
             // Wait until the command ends, the scheduler gives up on it, or its node times out. The
             // loop then reads the newest replicated state and decides again.
-            NextJobNodeCommandStep::Await => tokio::select! {
+            NodeCommandDispatchStep::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
                 () = wait_for_offline_node_timeout(engine, sequence, &request, begun) => {}
             },
-            NextJobNodeCommandStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
-            NextJobNodeCommandStep::GiveUpNode(key) => {
+            NodeCommandDispatchStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
+            NodeCommandDispatchStep::GiveUpNode(key) => {
                 memoize_job_value(engine, sequence, key, Value::Null).await?;
             }
-            NextJobNodeCommandStep::ProposeIntent
+            NodeCommandDispatchStep::ProposeIntent
                 if request.act.is_some()
                     && !device_request_expiry::has_free_device_request_slot(
                         &state,
@@ -79,9 +81,9 @@ pub async fn run_node_command(
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            NextJobNodeCommandStep::ProposeIntent => {
+            NodeCommandDispatchStep::ProposeIntent => {
                 let sealed = engine.keys.cluster.seal(&plain);
-                let intent = CommandRunIntent {
+                let intent = NodeCommandIntentProposal {
                     job: sequence,
                     key: request.key.clone(),
                     node: request.node,
@@ -136,7 +138,7 @@ async fn expire_device_request_if_due(
 fn command_node_liveness(
     engine: &Engine,
     job: u64,
-    request: &CommandRequest,
+    request: &JobOsCommandRequest,
     begun: Instant,
 ) -> CommandNodeLiveness {
     let state = engine.applied.state();
@@ -154,7 +156,7 @@ fn command_node_liveness(
 async fn wait_for_offline_node_timeout(
     engine: &Engine,
     job: u64,
-    request: &CommandRequest,
+    request: &JobOsCommandRequest,
     begun: Instant,
 ) {
     tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 const DEFAULT_USER: &str = "nobody";
 
-pub enum CommandPrepareError {
+pub enum NodeCommandSetupError {
     /// The node's settings or its kernel forbid the run.
     Refused(String),
     Failed(String),
@@ -102,19 +102,19 @@ pub(super) async fn prepare(
     engine: &Engine,
     command: PluginRunRequest,
     start: &mut CommandStartRequest,
-) -> Result<(), CommandPrepareError> {
+) -> Result<(), NodeCommandSetupError> {
     let failed = |what: &str, why: &dyn std::fmt::Display| {
-        CommandPrepareError::Failed(format!("{what}: {why}"))
+        NodeCommandSetupError::Failed(format!("{what}: {why}"))
     };
     let spec = &mut start.spec;
     spec.user =
-        Some(plugin_system_user(engine, &command.plugin).map_err(CommandPrepareError::Refused)?);
+        Some(plugin_system_user(engine, &command.plugin).map_err(NodeCommandSetupError::Refused)?);
     let files_folder = engine.settings.load().files.folder.clone().unwrap_or_default();
     let folder = UnpackedPluginsDirectory::open(&files_folder)
         .map_err(|why| failed("files.folder", &why))?;
     let data = engine.data.canonicalize().map_err(|why| failed("the data directory", &why))?;
     let writes = resolve_writable_folders(&command.writes, [&data, folder.path()]);
-    let writes = writes.map_err(CommandPrepareError::Refused)?;
+    let writes = writes.map_err(NodeCommandSetupError::Refused)?;
     let digest = command.archive.sha256.to_string();
     let unpacked = folder.unpacked_path(&digest);
     if !unpacked.is_dir() {

@@ -5,15 +5,15 @@ use super::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::cluster::peer_rpc;
 use crate::engine::{Engine, probe_process};
 use std::time::Duration;
-use tiebeam_devices::action_request::{
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::probe_action_request::{
     BmcFirmwareUpdateOperation, DeviceActionRequest, PreparedDeviceRequest,
 };
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, DevicePollRequest, DevicePollResult, ProbeProcessPollRequest,
+    DeviceCredentials, DevicePollRequest, DevicePollResult, ProbeRequestEnvelope,
     SiteProgramExecPermission,
 };
-use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunsOn};
+use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
 use tiebeam_proto::report;
 use tiebeamd_host::ProcessSpawnSpec;
 use zeroize::Zeroizing;
@@ -60,7 +60,7 @@ pub async fn probe_from_local_node(
         .iter()
         .map(|(name, one)| (name.clone(), authorize_site_program(engine, one)));
     let grants = grants.collect();
-    engine.probe.request(ProbeProcessPollRequest { number: 0, survey, grants }).await
+    engine.probe.request(ProbeRequestEnvelope { number: 0, survey, grants }).await
 }
 
 /// Decrypts device credentials in place. A secret that cannot be decrypted becomes empty, so only
@@ -79,10 +79,10 @@ fn authorize_site_program(
     program: &SiteDefinedDeviceProgram,
 ) -> Result<SiteProgramExecPermission, String> {
     let granted = match program.on {
-        SiteProgramRunsOn::Member => {
+        SiteProgramRunLocation::Member => {
             engine.host.policy().authorize_health_check_program(&program.argv)
         }
-        SiteProgramRunsOn::Device => {
+        SiteProgramRunLocation::Device => {
             engine.host.policy().check_enabled().and(Ok(Default::default()))
         }
     };

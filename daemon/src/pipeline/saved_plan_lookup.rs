@@ -1,7 +1,7 @@
 //! Handles a job call that applies a saved plan, which is the record of an earlier dry run. Looks
 //! up the plan that the call's `plan` option names, and fills in the call from that plan.
 
-use super::job_environment::{DaemonJobEnvironment, JobNonceAndLiveJob};
+use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use serde_json::json;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use tiebeam_core::job_call_validation::{
     JobCallOptions, check_options_fit_feature_level, check_options_fit_job,
 };
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::saved_plans::{PlanToApply, plan_mismatch_error, unknown_plan_error};
-use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_executor::saved_plan_binding::complete_call_from_saved_plan;
-use tiebeam_jobs::plan_lookup::{self, FIRMWARE_UPDATE};
+use tiebeam_core::saved_plans::{SavedPlanRef, plan_mismatch_error, unknown_plan_error};
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
+use tiebeam_executor::saved_plan_params::complete_call_from_saved_plan;
+use tiebeam_jobs::saved_plan_records::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Returns the saved plan (an earlier dry run) that the call applies, if any. For a firmware plan,
@@ -23,24 +23,24 @@ pub(super) fn resolve_saved_plan(
     user: &str,
     declaration: &JobDeclaration,
     kwargs: &mut JobCallOptions,
-) -> Result<Option<PlanToApply>, RpcError> {
+) -> Result<Option<SavedPlanRef>, RpcError> {
     let Some(id) = kwargs.plan.clone() else { return Ok(None) };
     check_options_fit_job(declaration, kwargs)?;
     check_options_fit_feature_level(declaration, kwargs, engine.applied.state().feature_level)?;
     let environment = DaemonJobEnvironment::new(
         engine.clone(),
-        JobNonceAndLiveJob { nonce: String::new(), live: None },
+        JobExecutionIdentity { nonce: String::new(), live: None },
     );
-    let record = plan_lookup::find_plan(&environment, &id)
+    let record = saved_plan_records::find_plan(&environment, &id)
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;
-    if !plan_lookup::is_firmware_plan(&record) {
+    if !saved_plan_records::is_firmware_plan(&record) {
         return complete_call_from_saved_plan(declaration, kwargs, &record).map(Some);
     }
     if declaration.name != FIRMWARE_UPDATE {
         return Err(plan_mismatch_error(&id, &format!("the job {FIRMWARE_UPDATE}")));
     }
-    for (name, value) in plan_lookup::firmware_plan_apply_params(&record) {
+    for (name, value) in saved_plan_records::firmware_plan_apply_params(&record) {
         kwargs.params.entry(name.clone()).or_insert_with(|| value.clone());
     }
     kwargs.params.insert("plan".to_owned(), json!(kwargs.plan.take()));
@@ -50,7 +50,7 @@ pub(super) fn resolve_saved_plan(
 /// Converts an invalid-parameter error to a stale-plan conflict if the call applies a saved plan.
 /// The same parameters were valid in the plan's dry run, so the cluster's state must have changed
 /// since.
-pub(super) fn as_stale_plan_error(call: &AdmittedCall, error: RpcError) -> RpcError {
+pub(super) fn as_stale_plan_error(call: &AdmittedJobCall, error: RpcError) -> RpcError {
     match &call.controls.plan {
         Some(plan) if error.code == ErrorCode::InvalidParameter => {
             let text = format!("the plan {} is stale: {}", plan.id, error.message);

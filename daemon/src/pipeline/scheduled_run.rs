@@ -3,11 +3,11 @@
 use super::child_job::is_transient_error;
 use super::submit;
 use crate::engine::Engine;
-use crate::local::keys::NodeKeyFilesError;
+use crate::local::keys::KeyManagementError;
 use std::sync::Arc;
 use tiebeam_core::Body;
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::schedules::ScheduledRun;
+use tiebeam_core::schedules::CronRunTrigger;
 use tiebeam_executor::refused_scheduled_run::submission_for_refused_run;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_proto::{ErrorCode, RpcError};
@@ -19,7 +19,7 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
     // A new master may not have the cluster key for the schedule's secrets yet. In that case, leave
     // the run for a later poll while the run is still within its start window.
     let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
-    if matches!(opened, Some(Err(NodeKeyFilesError::UnknownKey(_))))
+    if matches!(opened, Some(Err(KeyManagementError::UnknownKey(_))))
         && late_s < run.schedule.start_within_s
     {
         return;
@@ -40,7 +40,7 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
         job.map_or(&unknown, |job| &job.declaration),
         caller,
         (engine.identity.node_id, engine.role.borrow().term),
-        ScheduledRun { refusal: Some(refusal), ..run.claim },
+        CronRunTrigger { refusal: Some(refusal), ..run.claim },
     );
     let _ = engine.proposer.propose(Body::Submit(Box::new(submission))).await;
 }

@@ -4,7 +4,7 @@
 use super::job_function_runner;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeyRingHandle;
-use crate::pipeline::job_environment::{JobNonceAndLiveJob, RunningJobHandle};
+use crate::pipeline::job_runtime_services::{JobExecutionIdentity, RunningJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
@@ -12,14 +12,14 @@ use crate::state::task_supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, JobReadsWritesAndOutput};
+use tiebeam_core::raft_proposal::{Body, JobFunctionResult};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, STOP_GRACE_US,
 };
 use tiebeam_executor::scheduler::{
-    NextSchedulerWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
+    JobSchedulerAction, JobSchedulerInput, JobSchedulerOutput, NextSchedulerWakeup, Scheduler,
 };
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
@@ -45,7 +45,7 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
         let round = step_scheduler(&engine, &scheduler);
         for act in round.actions {
             match act {
-                SchedulerAction::Run(sequence) => {
+                JobSchedulerAction::Run(sequence) => {
                     tiebeamd_host::crash_point("scheduler.run");
                     spawn_job(&engine, &scheduler, sequence);
                 }
@@ -67,11 +67,11 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
     }
 }
 
-fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
+fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> JobSchedulerOutput {
     let state = engine.applied.state();
     let leadership = engine.role.borrow().leadership();
     let MonotonicAndClusterTime { now_us, clock_us } = read_clocks(engine);
-    let input = SchedulerInput {
+    let input = JobSchedulerInput {
         own: engine.identity.node_id,
         leadership,
         state: &state,
@@ -83,7 +83,7 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutp
 
 /// Proposes a scheduler action. The proposal's result is ignored, because the scheduler sees the
 /// effect in the replicated state when it next runs.
-async fn propose_scheduler_action(engine: &Engine, act: &SchedulerAction) {
+async fn propose_scheduler_action(engine: &Engine, act: &JobSchedulerAction) {
     if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
     }
@@ -139,24 +139,23 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
 async fn run_job_function_to_plan(
     engine: &Arc<Engine>,
     run: &mut JobFunctionDriver,
-) -> JobReadsWritesAndOutput {
+) -> JobFunctionResult {
     let job = run.job().clone();
     let view = run.state_seen_by_job().clone();
-    let indeterminate = |why: &str| {
-        JobReadsWritesAndOutput::unsuccessful(view.revision, Outcome::Indeterminate, why)
-    };
+    let indeterminate =
+        |why: &str| JobFunctionResult::unsuccessful(view.revision, Outcome::Indeterminate, why);
     let latest = engine.applied.state();
     let live = latest.jobs.get(&job.sequence).unwrap_or(&job);
     let found = match tiebeam_jobs::definition_for_scheduled_job(&latest, live) {
         Ok(found) => found,
         Err(gone) => {
             let why = gone.to_string();
-            return JobReadsWritesAndOutput::unsuccessful(view.revision, gone.outcome(), why);
+            return JobFunctionResult::unsuccessful(view.revision, gone.outcome(), why);
         }
     };
     drop(latest);
     let (give_up, given_up) = watch::channel(false);
-    let facts = JobNonceAndLiveJob {
+    let facts = JobExecutionIdentity {
         nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),
         live: Some(RunningJobHandle {
             sequence: job.sequence,
@@ -221,7 +220,7 @@ async fn decrypt_params(keys: &ClusterKeyRingHandle, job: &Job) -> Option<Params
 async fn propose_finish(
     engine: &Engine,
     run: &mut JobFunctionDriver,
-    mut plan: JobReadsWritesAndOutput,
+    mut plan: JobFunctionResult,
     finished: Time,
 ) -> bool {
     loop {

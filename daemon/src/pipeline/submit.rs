@@ -3,25 +3,25 @@
 //! The checks run in this order: the job exists, kwargs and parameters are well formed, the caller
 //! is authorized, the call is not a duplicate, and no limit is exceeded. The job then runs at once
 //! and is logged as a single entry if possible, and is queued otherwise.
-//! [`tiebeam_executor::call_admission`] makes these decisions. After the checks, the work runs in
+//! [`tiebeam_executor::job_call_admission`] makes these decisions. After the checks, the work runs in
 //! its own task, so a client that disconnects does not interrupt it.
 
 use super::{admission_limits, job_function_runner, saved_plan_lookup};
 use crate::engine::Engine;
-use crate::pipeline::job_environment::JobNonceAndLiveJob;
+use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, JobExecutionMode, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, JobExecutionMode, Params};
 use tiebeam_core::raft_proposal::{Body, JobSubmission};
-pub use tiebeam_executor::call_admission::StartedJob;
-use tiebeam_executor::call_admission::{
+use tiebeam_executor::fault_injection::NoFaults;
+pub use tiebeam_executor::job_call_admission::AcceptedJob;
+use tiebeam_executor::job_call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
     JobSubmitOutcome,
 };
-use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_jobs::environment_traits::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_jobs::{Job, future_job_names};
@@ -29,13 +29,13 @@ use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
-use tiebeamd_front::bucket_request::FILES_PROTOCOL;
+use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
 use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
-struct AdmittedCallWithJobDefinition {
+struct AdmittedJobSubmission {
     job: &'static Job,
-    call: call_admission::AdmittedCall,
+    call: job_call_admission::AdmittedJobCall,
 }
 
 /// Looks up a job definition by name. Returns `unknown_job` if no such job exists at the cluster's
@@ -65,7 +65,7 @@ pub async fn start_job_by_name(
     call: &RpcCallContext,
     name: &str,
     kwargs: JobCallOptions,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     let key = kwargs.request_id.clone();
     let started = match find_job_definition(engine, name) {
         Ok(_) if name == "file_put" && call.facts.protocol == FILES_PROTOCOL => {
@@ -87,7 +87,7 @@ pub async fn start_job(
     call: &RpcCallContext,
     job: &'static Job,
     kwargs: JobCallOptions,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     let submitter = JobCallOrigin::from_call(call)?;
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
     let name = job.declaration.name;
@@ -110,7 +110,7 @@ pub async fn start_child(
     job: &'static Job,
     kwargs: JobCallOptions,
     child_options: &ChildJobOptions,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     let source = format!("job {}", parent.job);
     let protocol = "internal".to_owned();
     let peer = parent.request.peer.clone();
@@ -134,7 +134,7 @@ pub async fn start_as_root(
     name: &str,
     params: Params,
     reason: &str,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     let submitter = JobCallOrigin::internal("root");
     let kwargs =
         JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
@@ -151,7 +151,7 @@ pub(super) async fn start_scheduled_run(
     engine: &Arc<Engine>,
     run: &DueScheduledRun,
     kwargs: JobCallOptions,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
     let mut admitted = admit_job_call(engine, &JobCallOrigin::internal(run.user()), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
@@ -168,15 +168,15 @@ pub(super) fn internal_call_context(
 
 async fn start_admitted_job(
     engine: &Arc<Engine>,
-    admitted: AdmittedCallWithJobDefinition,
-) -> Result<StartedJob, RpcError> {
+    admitted: AdmittedJobSubmission,
+) -> Result<AcceptedJob, RpcError> {
     let state = engine.applied.state();
     if let Some(id) = admitted.call.existing_job_id(&state) {
         if !engine.job_visibility_for_user(&admitted.call.user).owns_job(&admitted.call.user, &id) {
             let text = "a deleted user of your name has used this `request_id`";
             return Err(RpcError::invalid("request_id", text).hint("give another one"));
         }
-        return Ok(StartedJob { id, record: None });
+        return Ok(AcceptedJob { id, record: None });
     }
     (admitted.job.declaration.state_check)(
         &state,
@@ -191,7 +191,7 @@ async fn start_admitted_job(
 }
 
 /// Runs an unrecorded (volatile) read job, which leaves no history record. The result gets a job id
-/// from `UnrecordedReadResultStore`, under which this node can store the result.
+/// from `ReadJobResultCache`, under which this node can store the result.
 ///
 /// # Errors
 /// Any refusal or failure that prevents a result.
@@ -214,9 +214,9 @@ pub async fn run_unrecorded_read(
         // would then fail to find it on the new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
-    let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
+    let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
-    let facts = JobNonceAndLiveJob { nonce, live: None };
+    let facts = JobExecutionIdentity { nonce, live: None };
     let plan =
         job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
             .await;
@@ -270,8 +270,8 @@ impl JobCallOrigin {
     }
 }
 
-fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
-    CallingUserAndTime { user, now: engine.now_for_expiry() }
+fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> JobCaller<'a> {
+    JobCaller { user, now: engine.now_for_expiry() }
 }
 
 fn admit_job_call(
@@ -279,7 +279,7 @@ fn admit_job_call(
     submitter: &JobCallOrigin,
     job: &'static Job,
     mut kwargs: JobCallOptions,
-) -> Result<AdmittedCallWithJobDefinition, RpcError> {
+) -> Result<AdmittedJobSubmission, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
     let user = submitter.user.clone();
@@ -304,11 +304,12 @@ fn admit_job_call(
         needs
     };
     let callbacks = (needs, digest, NoFaults);
-    let admission = call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
+    let admission =
+        job_call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
         Ok(mut call) => {
             call.controls.plan = plan;
-            Ok(AdmittedCallWithJobDefinition { job, call })
+            Ok(AdmittedJobSubmission { job, call })
         }
         Err(JobCallAdmissionError::Malformed(error)) => Err(error),
         Err(JobCallAdmissionError::Denied(why)) => {
@@ -352,8 +353,8 @@ fn internal_error(what: &str, error: &dyn std::error::Error) -> RpcError {
 
 async fn run_or_queue_job(
     engine: &Arc<Engine>,
-    admitted: AdmittedCallWithJobDefinition,
-) -> Result<StartedJob, RpcError> {
+    admitted: AdmittedJobSubmission,
+) -> Result<AcceptedJob, RpcError> {
     let state = engine.applied.state();
     match engine.inflight_locks.try_reserve_locks(&state, &admitted.call) {
         Some(_reserved) => run_single_entry_job(engine, &admitted, state).await,
@@ -364,9 +365,9 @@ async fn run_or_queue_job(
 /// Submits the job to the queue in State, where the job waits for its locks.
 async fn queue_job(
     engine: &Arc<Engine>,
-    call: &call_admission::AdmittedCall,
+    call: &job_call_admission::AdmittedJobCall,
     state: &State,
-) -> Result<StartedJob, RpcError> {
+) -> Result<AcceptedJob, RpcError> {
     super::base_revision_check::check_base_revision(
         engine,
         call,
@@ -388,10 +389,10 @@ async fn queue_job(
 /// taken a conflicting lock in the meantime, the result is dropped and the job is queued.
 async fn run_single_entry_job(
     engine: &Arc<Engine>,
-    admitted: &AdmittedCallWithJobDefinition,
+    admitted: &AdmittedJobSubmission,
     mut state: Arc<State>,
-) -> Result<StartedJob, RpcError> {
-    let AdmittedCallWithJobDefinition { job, call } = admitted;
+) -> Result<AcceptedJob, RpcError> {
+    let AdmittedJobSubmission { job, call } = admitted;
     let mut attempts = JobReplanCounter::default();
     loop {
         super::base_revision_check::check_base_revision(engine, call, &state, false)?;
@@ -399,7 +400,7 @@ async fn run_single_entry_job(
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
-                let facts = JobNonceAndLiveJob { nonce: call.nonce.clone(), live: None };
+                let facts = JobExecutionIdentity { nonce: call.nonce.clone(), live: None };
                 let view = state.clone();
                 let dry_run = call.kwargs.dry_run;
                 job_function_runner::run_job_function(
@@ -436,14 +437,14 @@ async fn run_single_entry_job(
 /// because the State that the job was planned against has changed.
 async fn propose_job_submission(
     engine: &Engine,
-    call: &call_admission::AdmittedCall,
+    call: &job_call_admission::AdmittedJobCall,
     body: Body,
-) -> Result<Option<StartedJob>, RpcError> {
+) -> Result<Option<AcceptedJob>, RpcError> {
     let key = &call.kwargs.request_id;
     let with_key = |error: RpcError| RpcError { request_id: key.clone(), ..error };
     let answer = engine.proposer.propose(body).await;
     let answer = answer.map_err(|error| with_key(error.to_rpc_error(key.is_some())))?;
-    match call_admission::to_submit_outcome(answer) {
+    match job_call_admission::to_submit_outcome(answer) {
         JobSubmitOutcome::Started(started) => Ok(Some(started)),
         JobSubmitOutcome::Stale => Ok(None),
         JobSubmitOutcome::Refused(error) => Err(with_key(error)),
@@ -452,7 +453,7 @@ async fn propose_job_submission(
 
 fn build_submission(
     engine: &Engine,
-    call: &call_admission::AdmittedCall,
+    call: &job_call_admission::AdmittedJobCall,
     state: &State,
     inputs: Option<String>,
 ) -> Result<JobSubmission, RpcError> {

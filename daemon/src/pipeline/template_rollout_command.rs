@@ -2,7 +2,7 @@
 //! configuration on this node. Checks the files and service commands against the node's settings,
 //! and collects the values that the template reads.
 
-use super::plugin_command::CommandPrepareError;
+use super::plugin_command::NodeCommandSetupError;
 use crate::engine::Engine;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use nix::unistd::{Gid, Group, Uid, User};
@@ -13,7 +13,7 @@ use tiebeam_core::{ConfigTree, State};
 use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
 use tiebeamd_host::managed_files::{
     self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
-    TemplateRenderHelperInput, install_record,
+    TemplateRolloutSubprocessInput, install_record,
 };
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
 use zeroize::Zeroizing;
@@ -128,8 +128,8 @@ pub(super) fn prepare(
     engine: &Engine,
     command: &TemplateRolloutStepRequest,
     start: &mut CommandStartRequest,
-) -> Result<(), CommandPrepareError> {
-    use CommandPrepareError::{Failed, Refused};
+) -> Result<(), NodeCommandSetupError> {
+    use NodeCommandSetupError::{Failed, Refused};
     let state = engine.applied.state();
     let config = state.live_job(&start.job).map(|job| state.base_config_of(job));
     let found = config.and_then(|config| Some((config, find_template(config, &command.name)?)));
@@ -149,7 +149,7 @@ pub(super) fn prepare(
     let absolute =
         |path: PathBuf| std::path::absolute(path).map_err(|error| Failed(error.to_string()));
     let result_path = engine.host.program_result_path(&start.job, &start.key);
-    let request = TemplateRenderHelperInput {
+    let request = TemplateRolloutSubprocessInput {
         job: start.job.clone(),
         step: command.step,
         force: command.force,

@@ -2,7 +2,7 @@
 //! be stopped.
 
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError};
+use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use std::time::Duration;
 use tiebeam_executor::job_function_driver;
 
@@ -14,7 +14,7 @@ const KEY_WAIT: Duration = Duration::from_secs(10);
 /// parameters.
 pub async fn wait_for_cluster_key(keys: &ClusterKeyRingHandle, sealed: &str) {
     let until = tokio::time::Instant::now() + KEY_WAIT;
-    while let Err(NodeKeyFilesError::UnknownKey(_)) = keys.open(sealed)
+    while let Err(KeyManagementError::UnknownKey(_)) = keys.open(sealed)
         && tokio::time::Instant::now() < until
     {
         tokio::time::sleep(Duration::from_millis(100)).await;

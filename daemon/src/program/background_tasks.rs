@@ -7,8 +7,8 @@ use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::postgres_agent_supervisor;
 use crate::background::{
-    clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
-    managed_file_drift, notification_feeds, observation_sender, output_replication,
+    cluster_event_detection, cluster_yaml, disk_space_monitor, history_retention,
+    managed_file_drift, notification_feeds, observed_event_sender, output_replication,
 };
 use crate::controllers::{self, database_failover};
 use crate::engine::Engine;
@@ -70,8 +70,8 @@ pub fn spawn_background_loops(
             served_certificate::reload_on_ssl_changes(engine.clone(), ssl_revision).boxed(),
         ),
         ("config-file", cluster_yaml::run_cluster_yaml_publisher(engine.clone()).boxed()),
-        ("observations", observation_sender::run_observation_sender(engine.clone()).boxed()),
-        ("events", clock_and_problem_events::run_event_detection(engine.clone()).boxed()),
+        ("observations", observed_event_sender::run_observation_sender(engine.clone()).boxed()),
+        ("events", cluster_event_detection::run_event_detection(engine.clone()).boxed()),
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::run_history_retention(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),

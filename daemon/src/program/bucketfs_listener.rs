@@ -6,10 +6,10 @@ use crate::engine::Engine;
 use crate::program::daemon_run_error::DaemonRunError;
 use std::net::SocketAddr;
 use std::sync::Mutex;
-use tiebeamd_front::{ApiServer, ListenerHandle};
+use tiebeamd_front::{ApiListenerHandle, ApiServer};
 
 #[derive(Default)]
-pub struct BucketFsHttpListener(Mutex<Option<(SocketAddr, ListenerHandle)>>);
+pub struct BucketFsHttpListener(Mutex<Option<(SocketAddr, ApiListenerHandle)>>);
 
 fn bind(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;

@@ -7,7 +7,9 @@ use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::raft_disk::FilesystemRaftDisk;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
+use crate::program::offline_state::{
+    OfflineLogReplayResult, OfflineRaftStorage, OfflineStateLoadError,
+};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::replicated_state::HistoryChainEnds;
@@ -115,13 +117,13 @@ fn check_keys(data: &Path) -> bool {
 }
 
 /// The newest intact snapshot.
-struct NewestSnapshot {
+struct NewestIntactSnapshotInfo {
     meta: SnapshotMeta,
     /// The position of the history's hash chain, as recorded in the snapshot.
     chain: HistoryChainEnds,
 }
 
-impl NewestSnapshot {
+impl NewestIntactSnapshotInfo {
     /// Whether this node is the only voter.
     fn is_only_voter(&self, identity: &Identity) -> bool {
         self.meta.membership.is_only_voter(identity.raft_id())
@@ -129,11 +131,13 @@ impl NewestSnapshot {
 }
 
 /// Returns whether all snapshots are intact, and the newest intact one.
-fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), DataDirCheckError> {
+fn check_snapshots(
+    data: &Path,
+) -> Result<(bool, Option<NewestIntactSnapshotInfo>), DataDirCheckError> {
     let mut disk = FilesystemRaftDisk::new(data);
     let mut sound = true;
     let names = disk.list_files(SNAPSHOT_FOLDER).unwrap_or_default();
-    let mut newest: Option<NewestSnapshot> = None;
+    let mut newest: Option<NewestIntactSnapshotInfo> = None;
     // A file that was still being written or fetched is not a snapshot.
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         let path = format!("{SNAPSHOT_FOLDER}/{name}");
@@ -141,9 +145,9 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), DataDi
             Ok(snapshot) => match tiebeam_core::state_snapshot::decode(&snapshot.body) {
                 Ok(state) => {
                     let position = snapshot.meta.position;
-                    newest = newest
-                        .filter(|other| other.meta.position.index > position.index)
-                        .or(Some(NewestSnapshot { meta: snapshot.meta, chain: state.chain }));
+                    newest = newest.filter(|other| other.meta.position.index > position.index).or(
+                        Some(NewestIntactSnapshotInfo { meta: snapshot.meta, chain: state.chain }),
+                    );
                     println!(
                         "snapshot {path}: sound; index {}, revision {}, root sha256:{}, chain {} \
                          {}",
@@ -273,7 +277,7 @@ fn check_history(
 fn check_for_lost_tail(
     data: &Path,
     identity: &Identity,
-    newest: Option<&NewestSnapshot>,
+    newest: Option<&NewestIntactSnapshotInfo>,
     history: Option<&HistoryVerifyReport>,
 ) -> Result<bool, DataDirCheckError> {
     let (log, _) = raft_log::read_intact_prefix(&mut FilesystemRaftDisk::new(data), LOG_FOLDER)
@@ -306,7 +310,7 @@ fn check_for_lost_tail(
 /// Returns a message if the history has records that replaying the snapshot and the log does not
 /// produce.
 fn describe_history_log_mismatch(
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
     history: &HistoryVerifyReport,
 ) -> Option<String> {
     let chain = replayed.chain_head().index;

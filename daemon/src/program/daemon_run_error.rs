@@ -2,10 +2,10 @@
 
 use crate::background::certificates::served_certificate::ClientListenerTlsLoadError;
 use crate::local::hardening::{self, StartupHardeningError};
-use crate::local::keys::NodeKeyFilesError;
+use crate::local::keys::KeyManagementError;
 use crate::local::node_identity::NodeIdentityFileError;
 use crate::local::settings::SettingsError;
-use crate::state::replica_threads::RaftReplicaError;
+use crate::state::replica_threads::RaftReplicaStartError;
 use nix::unistd::{Uid, User};
 use std::error::Error;
 use std::io;
@@ -51,13 +51,13 @@ pub enum DaemonRunError {
         "the keys cannot be used. Put keys/ back from a copy, or remove this node on another one \
             and join again"
     )]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// The certificates cannot be used.
     #[error("the certificates cannot be used")]
     Certificates(#[source] ClientListenerTlsLoadError),
     /// Snapshot or log cannot be used.
     #[error("the replicated state cannot be recovered")]
-    Replica(#[source] RaftReplicaError),
+    Replica(#[source] RaftReplicaStartError),
     /// The history cannot be used.
     #[error("the history cannot be opened")]
     History(#[source] HistoryError),
@@ -134,13 +134,15 @@ impl DaemonRunError {
             DaemonRunError::History(error) => {
                 matches!(error, HistoryError::Damaged { .. } | HistoryError::Forked { .. })
             }
-            DaemonRunError::Replica(RaftReplicaError::Recover(error)) => matches!(
+            DaemonRunError::Replica(RaftReplicaStartError::Recover(error)) => matches!(
                 error,
                 RaftRecoveryError::Damaged { .. }
                     | RaftRecoveryError::LogLost { .. }
                     | RaftRecoveryError::SnapshotLost { .. }
             ),
-            DaemonRunError::Replica(RaftReplicaError::State(error)) => !error.needs_newer_version(),
+            DaemonRunError::Replica(RaftReplicaStartError::State(error)) => {
+                !error.needs_newer_version()
+            }
             _ => false,
         }
     }

@@ -17,7 +17,7 @@ use crate::local::node_identity::{self, Identity};
 use admin_client::{DevAdminCallError, DevClusterAdminClient};
 use demo::DevDemoEnvironment;
 use nix::sys::signal::Signal;
-use node_process::{DevClusterStopSignals, NodeProcess};
+use node_process::{DevClusterNodeProcess, DevClusterStopSignals};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -74,7 +74,7 @@ pub enum DevClusterError {
     Write(#[source] tiebeamd_store::durable_file::DurableFileWriteError),
     /// A password cannot be made.
     #[error("a password cannot be made")]
-    Password(#[source] keys::NodeKeyFilesError),
+    Password(#[source] keys::KeyManagementError),
     /// A node's folder has no identity that can be read.
     #[error("a node's directory cannot be used")]
     Identity(#[source] node_identity::NodeIdentityFileError),
@@ -95,7 +95,7 @@ pub enum DevClusterError {
     Call(#[source] DevAdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
-    #[error("{}", tiebeam_databases::volume_node_requests::NOT_INSTALLED)]
+    #[error("{}", tiebeam_databases::database_node_requests::NOT_INSTALLED)]
     NoPostgres,
     /// A stop signal arrived.
     #[error("stopped before the cluster was up")]
@@ -134,7 +134,7 @@ impl Drop for DevClusterFolder {
 /// The development cluster's directory and node processes. The nodes are stopped on drop.
 struct DevCluster {
     // Dropped before `folder`, so that no node writes to the directory while it is removed.
-    nodes: Vec<NodeProcess>,
+    nodes: Vec<DevClusterNodeProcess>,
     demo: Option<DevDemoEnvironment>,
     /// The name and connection URI of the database, with its password.
     database: Option<(String, String)>,
@@ -150,7 +150,7 @@ impl Drop for DevCluster {
         // PostgreSQL instances keep running after their node's daemon exits, so stop them
         // separately.
         let folder = &self.folder.path;
-        let stop = |node: &NodeProcess| {
+        let stop = |node: &DevClusterNodeProcess| {
             let id = node.id;
             let data = node.data.clone();
             async move { database::stop_instances(folder, id, &data).await }
@@ -377,7 +377,13 @@ impl DevCluster {
             Err(_) => node_address(options, id)?.to_string(),
         };
         let log = self.folder.path.join(format!("n{id}.log"));
-        self.nodes.push(NodeProcess::start(id, data, address, log, options.console.as_deref())?);
+        self.nodes.push(DevClusterNodeProcess::start(
+            id,
+            data,
+            address,
+            log,
+            options.console.as_deref(),
+        )?);
         Ok(())
     }
 
@@ -388,13 +394,13 @@ impl DevCluster {
 
     /// The URL of the first node.
     fn first_node_url(&self) -> String {
-        self.nodes.first().map(NodeProcess::url).unwrap_or_default()
+        self.nodes.first().map(DevClusterNodeProcess::url).unwrap_or_default()
     }
 
     /// The comma-separated URLs of all nodes, so that clients can fail over if the first node is
     /// down.
     fn node_urls(&self) -> String {
-        self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
+        self.nodes.iter().map(DevClusterNodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
     fn admin_client(&self) -> Result<DevClusterAdminClient, DevClusterError> {

@@ -5,7 +5,7 @@ use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -56,7 +56,7 @@ pub enum ClusterInitError {
     Password(#[source] PasswordError),
     /// Keys cannot be made.
     #[error("the keys cannot be made")]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),

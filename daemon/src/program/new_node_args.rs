@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// The arguments that every node is made with.
 #[derive(Clone, Debug, clap::Args)]
-pub struct NewNodeArgs {
+pub struct NodeSetupCliArgs {
     /// The data directory, which must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,

@@ -5,7 +5,7 @@
 use crate::local::hardening;
 use crate::program::backup::{self, ClusterBackupOptions};
 use crate::program::check;
-use crate::program::new_node_args::NewNodeArgs;
+use crate::program::new_node_args::NodeSetupCliArgs;
 use crate::program::recover::skip_entry::{self, SkipRaftEntryOptions, SkipRaftEntryOutcome};
 use crate::program::recover::{self, RecoverOnlyVoterOptions};
 use crate::program::restore::{self, ClusterRestoreOptions};
@@ -72,7 +72,7 @@ pub struct ClusterRestoreArgs {
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     #[command(flatten)]
-    node: NewNodeArgs,
+    node: NodeSetupCliArgs,
     /// File whose first line is the backup's passphrase
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     passphrase_file: Option<PathBuf>,
@@ -207,7 +207,7 @@ pub fn restore_main(args: ClusterRestoreArgs) -> ExitCode {
 
 fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
     hardening::harden_process()?;
-    let NewNodeArgs { data, node_id, name, listen, advertise } = args.node;
+    let NodeSetupCliArgs { data, node_id, name, listen, advertise } = args.node;
     let options = ClusterRestoreOptions {
         from: args.from,
         data: absolute_path(&data)?,
@@ -232,7 +232,7 @@ fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
     if let count @ 1.. = state.api_tokens.len() {
         println!("API tokens: {count}. One that was revoked since the backup works again");
     }
-    let store = tiebeamd_store::file_store::FirmwareAndBucketFileStore::new(&options.data);
+    let store = tiebeamd_store::file_store::ContentAddressedFileStore::new(&options.data);
     let lacking =
         state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());
     if let count @ 1.. = lacking.count() {

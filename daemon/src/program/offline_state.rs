@@ -20,7 +20,7 @@ use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decod
 use tiebeam_replica::raft_log::{self, RaftLogCorruption, RaftLogError, RecoveredRaftLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
-use tiebeam_replica::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind};
+use tiebeam_replica::{HardState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition};
 
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineStateLoadError {
@@ -116,7 +116,7 @@ pub struct OfflineRaftStorage {
 
 /// The replicated state at a log index, and the history records that the replay produced.
 #[derive(Debug)]
-pub struct ReplayedState {
+pub struct OfflineLogReplayResult {
     pub state: State,
     /// The head of the history's hash chain in the snapshot from which replay began. The records up
     /// to that head were durable before the snapshot was written.
@@ -197,7 +197,7 @@ impl OfflineRaftStorage {
         &self,
         index: u64,
         own: u64,
-    ) -> Result<ReplayedState, OfflineStateLoadError> {
+    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         if index <= self.known_commit_index() {
             return self.replay_to(index);
         }
@@ -214,7 +214,10 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The data directory is damaged.
-    pub fn replay_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateLoadError> {
+    pub fn replay_committed(
+        &self,
+        own: u64,
+    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         let mut replayed = self.replay_to(self.known_commit_index())?;
         for entry in self.entries_after(replayed.state.applied) {
             let alone = replayed.state.voters().all(|(_, member)| member.raft_id == own);
@@ -230,11 +233,11 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The data directory is damaged.
-    pub fn replay_all(&self) -> Result<ReplayedState, OfflineStateLoadError> {
+    pub fn replay_all(&self) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         self.replay_to(self.last_index())
     }
 
-    fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
+    fn replay_to(&self, index: u64) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         let mut replayed = self.load_snapshot_at_or_before(index)?;
         let oldest = replayed.state.applied;
         let floor = self.log.floor.index;
@@ -256,7 +259,7 @@ impl OfflineRaftStorage {
     fn load_snapshot_at_or_before(
         &self,
         index: u64,
-    ) -> Result<ReplayedState, OfflineStateLoadError> {
+    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
         let newest = self.newest.meta.position.index;
@@ -279,11 +282,14 @@ impl OfflineRaftStorage {
         Err(OfflineStateLoadError::TooOld { wanted: index, oldest, floor })
     }
 
-    fn decode_snapshot(&self, snapshot: &Snapshot) -> Result<ReplayedState, OfflineStateLoadError> {
+    fn decode_snapshot(
+        &self,
+        snapshot: &Snapshot,
+    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         let index = snapshot.meta.position.index;
         let state = tiebeam_core::state_snapshot::decode(&snapshot.body)
             .map_err(|source| OfflineStateLoadError::State { index, source })?;
-        Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
+        Ok(OfflineLogReplayResult { from: state.chain, state, records: Vec::new() })
     }
 
     fn entries_after(&self, index: u64) -> &[RaftLogEntry] {
@@ -293,7 +299,7 @@ impl OfflineRaftStorage {
 }
 
 /// Whether the log contains this index with this term.
-fn log_contains_position(log: &RecoveredRaftLog, position: LogPosition) -> bool {
+fn log_contains_position(log: &RecoveredRaftLog, position: RaftLogPosition) -> bool {
     match position.index.checked_sub(log.floor.index) {
         None => false,
         Some(0) => position == log.floor,
@@ -304,7 +310,7 @@ fn log_contains_position(log: &RecoveredRaftLog, position: LogPosition) -> bool 
     }
 }
 
-impl ReplayedState {
+impl OfflineLogReplayResult {
     /// Applies the next entry.
     fn apply_entry(&mut self, entry: &RaftLogEntry) -> Result<(), OfflineStateLoadError> {
         let RaftLogEntry { index, term, .. } = *entry;

@@ -9,7 +9,7 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{self, Settings};
@@ -34,7 +34,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError};
@@ -95,7 +95,7 @@ pub enum ClusterBackupRestoreError {
     Open(#[source] BackupKeyEncryptionError),
     /// The keys cannot be written.
     #[error("the keys cannot be written")]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
@@ -198,7 +198,7 @@ pub fn restore_from_backup(
     let new_records =
         state.reset_to_single_node_cluster(&new).map_err(ClusterBackupRestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
-    let position = LogPosition { index: state.applied, term: state.term };
+    let position = RaftLogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = FilesystemRaftDisk::new(data);

@@ -8,13 +8,13 @@
 use crate::background::certificates::served_certificate;
 use crate::background::file_replication::bucket_scan;
 use crate::background::membership::membership_loop;
-use crate::background::observation_sender;
+use crate::background::observed_event_sender;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::local::hardening;
 use crate::local::keys::NodeKeys;
-use crate::local::last_run;
 use crate::local::node_identity::Identity;
+use crate::local::previous_daemon_exit;
 use crate::local::settings::Settings;
 use crate::local::wall_clock::wall_now;
 use crate::pipeline::leadership_transfer;
@@ -32,10 +32,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::node_observation::NodeObservedClusterEvent;
+use tiebeam_core::node_audit_events::NodeObservedClusterEvent;
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
-use tiebeamd_front::{ApiServer, ListenerHandle};
+use tiebeamd_front::{ApiListenerHandle, ApiServer};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -132,7 +132,7 @@ async fn serve_until_shutdown(
         .wait_for_shutdown(async || reload_settings(&engine, &flags, &bucketfs, &front).await)
         .await;
     report_clean_shutdown(&engine);
-    listening.iter().for_each(ListenerHandle::close);
+    listening.iter().for_each(ApiListenerHandle::close);
     bucketfs.close();
     // Transfer leadership while the peers are still connected. In-flight calls need the peer
     // connections to learn their results from the log.
@@ -166,8 +166,8 @@ fn announce_ready(engine: &Arc<Engine>) {
 /// Reports a clean stop to systemd, the history and the peers.
 fn report_clean_shutdown(engine: &Engine) {
     notify_systemd("STOPPING=1");
-    last_run::record_clean_stop();
-    observation_sender::spool_event(
+    previous_daemon_exit::record_clean_stop();
+    observed_event_sender::spool_event(
         engine,
         event_about_this_node(engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
@@ -198,20 +198,20 @@ fn event_about_this_node(
 /// Records the start of this node and how its previous run ended. Also installs the hook that
 /// broadcasts the reason for a fatal error.
 fn record_startup_event(engine: &Arc<Engine>) {
-    let (last, last_alive) = last_run::record_start(&engine.data);
+    let (last, last_alive) = previous_daemon_exit::record_start(&engine.data);
     let last_alive =
         last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
     // Versions before feature level 3 did not write the file `last-run`, which records how the
     // previous run ended. Below that level, a missing file means an upgrade.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::feature_level::RECORDED;
     let how = match last {
-        last_run::PreviousDaemonExit::None if is_upgrade => {
+        previous_daemon_exit::PreviousDaemonExit::None if is_upgrade => {
             "for the first time with this version".to_owned()
         }
         _ => last.description(),
     };
     let text = format!("version {}, {how}{last_alive}", env!("CARGO_PKG_VERSION"));
-    observation_sender::spool_event(
+    observed_event_sender::spool_event(
         engine,
         event_about_this_node(engine, "started", last.as_str(), text),
     );
@@ -350,7 +350,7 @@ async fn start_listeners(
     settings: &Settings,
     tls: &Arc<ClientListenerTlsConfig>,
     front: &ApiServer,
-) -> Result<Vec<ListenerHandle>, DaemonRunError> {
+) -> Result<Vec<ApiListenerHandle>, DaemonRunError> {
     let address = settings.listen;
     let bound = TcpListener::bind(address).await;
     let listener = bound.map_err(|error| DaemonRunError::Listen(address, error))?;
@@ -443,7 +443,7 @@ async fn reload_settings(
 /// Stops the node's threads and peer connections. Call it after the API server has drained.
 async fn stop_node(node: RunningNodeComponents) {
     let RunningNodeComponents { engine, replica, history, job_files, peers_end, .. } = node;
-    observation_sender::flush_at_shutdown(&engine).await;
+    observed_event_sender::flush_at_shutdown(&engine).await;
     if !engine.cluster.other_members().is_empty() {
         // Draining the API server also ended the calls that other nodes had forwarded here. Give
         // those responses time to be sent before the peer connections close.

@@ -5,26 +5,26 @@ use crate::auth::Authenticator;
 use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;
 use crate::background::output_replication::replicate;
-use crate::cluster::peer::{PeerTls, Peers};
+use crate::cluster::peer::{Peers, ReloadablePeerTlsConfig};
 use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
-use crate::engine::login_account_lookup::ReplicatedUserDirectory;
 use crate::engine::probe_process::DeviceProbeProcessHandle;
-use crate::engine::unrecorded_read_results::UnrecordedReadResultStore;
+use crate::engine::replicated_user_directory::ReplicatedUserDirectory;
+use crate::engine::unrecorded_read_results::ReadJobResultCache;
 use crate::local::ca;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
-use crate::local::observation_spool::ObservationSpool;
+use crate::local::observation_spool::AuditEventSpool;
 use crate::local::settings::Settings;
 use crate::program::background_tasks;
 use crate::program::daemon_run_error::DaemonRunError;
-use crate::service::peer_handler::PeerHandler;
-use crate::state::applied_state::AppliedStatePublisher;
+use crate::service::peer_handler::PeerRequestHandler;
+use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{ClusterClockDeltaTracker, Proposer};
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftThreadMessage;
-use crate::state::replica_threads::{RaftReplicaDependencies, RecoveredReplica, ReplicaThreads};
+use crate::state::replica_threads::{LoadedRaftReplica, RaftReplicaDependencies, ReplicaThreads};
 use crate::state::task_supervisor;
 use arc_swap::ArcSwap;
 use std::path::{Path, PathBuf};
@@ -94,21 +94,21 @@ struct DaemonStartupBuilder {
 /// The peer connections, and the channels between them and raft.
 struct PeerNetworkComponents {
     cluster: Arc<ClusterHandle>,
-    peer_handler: Arc<PeerHandler>,
-    tls: Arc<PeerTls>,
+    peer_handler: Arc<PeerRequestHandler>,
+    tls: Arc<ReloadablePeerTlsConfig>,
     end: CancellationToken,
 }
 
 impl DaemonStartupBuilder {
     fn open_storage(
         &self,
-    ) -> Result<(RecoveredNodeStorage, LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError>
+    ) -> Result<(OpenedNodeStorage, LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError>
     {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal, which has thousands of small files, in parallel with the
             // snapshot, the log and the history.
             let host = scope.spawn(|| open_command_runner(&self.data, &self.settings));
-            (RecoveredNodeStorage::open(&self.data, &self.identity), host.join())
+            (OpenedNodeStorage::open(&self.data, &self.identity), host.join())
         });
         let stored = stored?;
         let (host, found) = host.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -117,7 +117,7 @@ impl DaemonStartupBuilder {
 
     fn connect_peers(
         &self,
-        stored: &RecoveredNodeStorage,
+        stored: &OpenedNodeStorage,
         applied: &Arc<AppliedStatePublisher>,
     ) -> Result<(PeerNetworkComponents, RaftReplicaDependencies), DaemonRunError> {
         let queue = channel();
@@ -130,7 +130,7 @@ impl DaemonStartupBuilder {
             election_timeout(&self.settings),
             self.settings.peer.addresses_by_node().unwrap_or_default(),
         ));
-        let peer_handler = Arc::new(PeerHandler::new(cluster.clone(), queue.0.clone()));
+        let peer_handler = Arc::new(PeerRequestHandler::new(cluster.clone(), queue.0.clone()));
         let end = CancellationToken::new();
         let tls = Arc::new(load_peer_tls(&self.data, &stored.keys)?);
         cluster.set_peers(Peers::start(
@@ -153,7 +153,7 @@ impl DaemonStartupBuilder {
 
     fn start_node(
         self,
-        RecoveredNodeStorage { keys, recovered, alone, history }: RecoveredNodeStorage,
+        OpenedNodeStorage { keys, recovered, alone, history }: OpenedNodeStorage,
         host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
         members: PeerNetworkComponents,
@@ -162,22 +162,19 @@ impl DaemonStartupBuilder {
         let DaemonStartupBuilder { data, identity, settings } = self;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
             .map_err(DaemonRunError::Certificates)?;
-        let observations = Arc::new(ObservationSpool::open(&data));
+        let observations = Arc::new(AuditEventSpool::open(&data));
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
         let metrics = parts.metrics.clone();
         let raft = parts.queue.0.clone();
         let stamp = parts.stamp.clone();
-        let volatile =
-            UnrecordedReadResultStore::new(identity.node_id, recovered.last_known_term());
+        let volatile = ReadJobResultCache::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
-            file_store: Arc::new(tiebeamd_store::file_store::FirmwareAndBucketFileStore::new(
-                &data,
-            )),
+            file_store: Arc::new(tiebeamd_store::file_store::ContentAddressedFileStore::new(&data)),
             pending_files: Default::default(),
             codes: Default::default(),
             database_statuses: Default::default(),
@@ -220,17 +217,17 @@ impl DaemonStartupBuilder {
     }
 }
 
-struct RecoveredNodeStorage {
+struct OpenedNodeStorage {
     keys: Arc<NodeKeys>,
-    recovered: RecoveredReplica,
+    recovered: LoadedRaftReplica,
     alone: bool,
     history: RunningHistoryStore,
 }
 
-impl RecoveredNodeStorage {
-    fn open(data: &Path, identity: &Identity) -> Result<RecoveredNodeStorage, DaemonRunError> {
+impl OpenedNodeStorage {
+    fn open(data: &Path, identity: &Identity) -> Result<OpenedNodeStorage, DaemonRunError> {
         let keys = Arc::new(NodeKeys::load(data).map_err(DaemonRunError::Keys)?);
-        let recovered = RecoveredReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
+        let recovered = LoadedRaftReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;
         // The history may lack records that the snapshot covers. With other voters that is a
@@ -245,7 +242,7 @@ impl RecoveredNodeStorage {
         };
         let history = RunningHistoryStore::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
-        Ok(RecoveredNodeStorage { keys, recovered, alone, history })
+        Ok(OpenedNodeStorage { keys, recovered, alone, history })
     }
 }
 
@@ -318,7 +315,7 @@ fn election_timeout(settings: &Settings) -> Duration {
     Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
 }
 
-fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError> {
+fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<ReloadablePeerTlsConfig, DaemonRunError> {
     let own = |name: &str| {
         let read = ca::read_certificate(data, name);
         read.map_err(|error| {
@@ -329,7 +326,7 @@ fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError
     };
     let node = own(ca::NODE_CERTIFICATE)?;
     let authority = own(ca::CA_CERTIFICATE)?;
-    PeerTls::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
+    ReloadablePeerTlsConfig::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
 }
 
 fn log_history_opened(history: &RunningHistoryStore) {
@@ -358,7 +355,7 @@ fn new_authenticator(
     keys: &Arc<NodeKeys>,
     applied: &Arc<AppliedStatePublisher>,
     members: &PeerNetworkComponents,
-    observations: &Arc<ObservationSpool>,
+    observations: &Arc<AuditEventSpool>,
 ) -> Result<Authenticator, DaemonRunError> {
     let cluster_id = identity.cluster_id.clone();
     let users = Arc::new(ReplicatedUserDirectory::new(

@@ -5,7 +5,7 @@ use crate::auth;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::login_validity::{self, store_rehashed_password};
-use crate::local::settings::FollowerCallPolicy;
+use crate::local::settings::FollowerRpcRoutingMode;
 use crate::pipeline::submit::format_request_source;
 use crate::service::joining::handler;
 use crate::service::rpc_methods;
@@ -18,7 +18,7 @@ use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::bucket_request::{
+use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
     IncomingFileBucketHttpRequest,
 };
@@ -82,10 +82,9 @@ pub(super) async fn run_or_forward(
             return answer;
         }
         if engine.is_master() == here || moves > MOVES_MAX {
-            let alone = crate::service::masterless_what_happened::run_what_happened_locally(
-                engine, &call, method, params,
-            )
-            .await;
+            let alone =
+                crate::service::masterless_reads::answer_locally(engine, &call, method, params)
+                    .await;
             return alone.unwrap_or(answer);
         }
         crate::service::forward_to_master::subtract_elapsed_from_timeout(
@@ -115,7 +114,7 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn forwards_to_master(&self) -> bool {
-        self.engine().settings.load().rpc.on_follower == FollowerCallPolicy::Forward
+        self.engine().settings.load().rpc.on_follower == FollowerRpcRoutingMode::Forward
     }
 
     fn accepts_calls_without_master(&self) -> bool {
@@ -123,7 +122,7 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn can_answer_without_master(&self, method: &str, params: &Params) -> bool {
-        crate::service::masterless_what_happened::is_what_happened_call(method, params)
+        crate::service::masterless_reads::can_answer_locally(method, params)
             && self.master_location() == MasterLocation::NoMaster
     }
 

@@ -2,7 +2,7 @@
 
 use super::client_service::{log_in, run_or_forward};
 use crate::auth::bearer_token;
-use crate::engine::login_codes::LoginOrDownloadCodeGrant;
+use crate::engine::one_time_browser_codes::OneTimeCodeGrant;
 use crate::engine::{Engine, login_validity};
 use crate::pipeline::submit::format_request_source;
 use base64::Engine as _;
@@ -24,7 +24,7 @@ const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
 /// Redeems a one-time code and returns what the code grants, if the login that created the code is
 /// still valid.
-fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginOrDownloadCodeGrant> {
+fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<OneTimeCodeGrant> {
     let is_good = |caller: &Arc<AuthenticatedCaller>| {
         login_validity::login_status(engine, caller) == WebSocketLoginValidity::Valid
     };
@@ -107,7 +107,7 @@ pub async fn open_session(
 /// Reads the command output that a one-time download code refers to, with the current rights of the
 /// user who created the code.
 pub async fn download_command_output(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
-    let Some(LoginOrDownloadCodeGrant { call, output: Some((job, command)) }) =
+    let Some(OneTimeCodeGrant { call, output: Some((job, command)) }) =
         redeem_one_time_code(&engine, &code)
     else {
         return Err("this link is used up or too old".to_owned());

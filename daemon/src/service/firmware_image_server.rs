@@ -18,13 +18,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareDownloadUrlParts, FirmwareTransferAttemptId, LOAD_S,
 };
 use tiebeam_proto::limits::HEAD_READ;
 use tiebeamd_front::byte_range::RangeResponseHead;
-use tiebeamd_store::file_store::ImageTransferMarkerKind;
+use tiebeamd_store::file_store::FirmwareTransferMarkerKind;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -79,10 +79,7 @@ fn image_for_active_transfer(
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
 
-async fn resolve_image_url(
-    engine: &Engine,
-    path: &str,
-) -> Option<(String, FirmwareFileNameSizeHash)> {
+async fn resolve_image_url(engine: &Engine, path: &str) -> Option<(String, FirmwareImageFileInfo)> {
     let (attempt, code) = FirmwareTransferAttemptId::parse_download_path(path)?;
     if image_for_active_transfer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.linearizable_state()).await;
@@ -119,7 +116,7 @@ async fn handle_image_download(
 async fn stream_image(
     engine: Arc<Engine>,
     attempt: String,
-    file: FirmwareFileNameSizeHash,
+    file: FirmwareImageFileInfo,
     range: Range<u64>,
 ) -> Body {
     let Range { start, end } = range;
@@ -135,10 +132,10 @@ async fn stream_image(
             let piece = with_file_store(&engine, move |file_store| {
                 let piece = file_store.read_chunk(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
-                    .then_some(ImageTransferMarkerKind::Whole)
-                    .or((at == start).then_some(ImageTransferMarkerKind::Asked));
+                    .then_some(FirmwareTransferMarkerKind::Whole)
+                    .or((at == start).then_some(FirmwareTransferMarkerKind::Asked));
                 mark.map_or(Ok(()), |mark| file_store.write_transfer_mark(&attempt, mark))?;
-                if file_store.has_transfer_mark(&attempt, ImageTransferMarkerKind::Closed)? {
+                if file_store.has_transfer_mark(&attempt, FirmwareTransferMarkerKind::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {
                     Ok(piece)

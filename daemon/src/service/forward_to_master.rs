@@ -41,7 +41,7 @@ pub struct ForwardedCall {
     pub params: Params,
     /// The caller; `None` for a login.
     #[serde(default)]
-    pub caller: Option<ForwardedCaller>,
+    pub caller: Option<ForwardedCallerIdentity>,
     pub facts: RequestFacts,
     /// The client's address; `None` for the unix socket.
     #[serde(default)]
@@ -54,7 +54,7 @@ pub struct ForwardedCall {
 
 /// The caller as the forwarding member authenticated it.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ForwardedCaller {
+pub struct ForwardedCallerIdentity {
     pub user: String,
     /// The authentication method: `basic`, `bearer`, `api_token`, `certificate` or `unix`.
     pub via: String,
@@ -69,8 +69,8 @@ pub struct ForwardedCaller {
     pub credential_revision: u64,
 }
 
-impl ForwardedCaller {
-    fn from_caller(caller: &AuthenticatedCaller) -> ForwardedCaller {
+impl ForwardedCallerIdentity {
+    fn from_caller(caller: &AuthenticatedCaller) -> ForwardedCallerIdentity {
         let detail = match &caller.via {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id } => token_id.clone(),
@@ -78,7 +78,7 @@ impl ForwardedCaller {
             AuthMethod::Certificate { subject } => subject.clone(),
             AuthMethod::Unix { uid, .. } => uid.to_string(),
         };
-        ForwardedCaller {
+        ForwardedCallerIdentity {
             user: caller.user.clone(),
             via: caller.via.name().to_owned(),
             detail,
@@ -100,7 +100,7 @@ impl ForwardedCaller {
             "unix" => AuthMethod::Unix { uid: self.detail.parse().ok()?, pid: 0 },
             _ => return None,
         };
-        let ForwardedCaller { user, expires_us, credential_revision, .. } = self;
+        let ForwardedCallerIdentity { user, expires_us, credential_revision, .. } = self;
         Some(AuthenticatedCaller { user, via, expires_us, credential_revision })
     }
 }
@@ -156,7 +156,7 @@ pub async fn call_master(
     let mut forwarded = ForwardedCall {
         method: method.to_owned(),
         params,
-        caller: call.caller.as_deref().map(ForwardedCaller::from_caller),
+        caller: call.caller.as_deref().map(ForwardedCallerIdentity::from_caller),
         facts: (*call.facts).clone(),
         source: match call.source {
             LoginSourceAddress::Address(address) => Some(address),

@@ -2,7 +2,7 @@
 //!
 //! `client_service` implements the API server's `DaemonApiService` trait, and `rpc_methods` is the
 //! table of RPC methods. `peer_handler` serves the other nodes, `forward_to_master` passes a call
-//! to the master, `joining` admits a new node, and `masterless_what_happened` runs the
+//! to the master, `joining` admits a new node, and `masterless_reads` runs the
 //! `what_happened` job while there is no master.
 
 mod buckets;
@@ -11,7 +11,7 @@ mod console_sessions;
 pub mod firmware_image_server;
 pub mod forward_to_master;
 pub mod joining;
-pub mod masterless_what_happened;
+pub mod masterless_reads;
 mod peer_file_requests;
 pub mod peer_handler;
 pub mod rpc_methods;

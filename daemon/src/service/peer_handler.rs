@@ -45,16 +45,16 @@ const BODY_MAX: usize = 9 << 20;
 pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 
 /// Handles the frames and HTTP requests that arrive on peer connections.
-pub struct PeerHandler {
+pub struct PeerRequestHandler {
     cluster: Arc<ClusterHandle>,
     raft: Sender<RaftThreadMessage>,
     engine: OnceLock<Weak<Engine>>,
 }
 
-impl PeerHandler {
+impl PeerRequestHandler {
     /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
-    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<RaftThreadMessage>) -> PeerHandler {
-        PeerHandler { cluster, raft, engine: OnceLock::new() }
+    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<RaftThreadMessage>) -> PeerRequestHandler {
+        PeerRequestHandler { cluster, raft, engine: OnceLock::new() }
     }
 
     /// Attaches the engine, so that requests are served.
@@ -65,7 +65,7 @@ impl PeerHandler {
     }
 }
 
-impl PeerMessageHandler for PeerHandler {
+impl PeerMessageHandler for PeerRequestHandler {
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
         match kind {
             FRAME_RAFT => {
@@ -158,7 +158,8 @@ async fn route_peer_request(
             let own = engine.identity.node_id;
             let at = at.parse().unwrap_or(0);
             let piece =
-                crate::pipeline::live_output::read_chunk(&engine, own, (job, key), at).await;
+                crate::pipeline::live_command_output::read_chunk(&engine, own, (job, key), at)
+                    .await;
             plain_response(StatusCode::OK, piece.unwrap_or_default())
         }
         (&Method::POST, ["life"]) if engine.cluster.is_following(from.raft_id) => {
@@ -193,7 +194,8 @@ async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> Peer
     let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
         return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
     };
-    let answer = crate::pipeline::database_requests::run_local_volume_query(engine, request).await;
+    let answer =
+        crate::pipeline::database_job_services::run_local_volume_query(engine, request).await;
     plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 
@@ -445,7 +447,7 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     let Ok(wanted) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    match crate::pipeline::live_output::read_local_output_tail(engine, &wanted).await {
+    match crate::pipeline::live_command_output::read_local_output_tail(engine, &wanted).await {
         Some(live) => plain_response(StatusCode::OK, serde_json::to_vec(&live).unwrap_or_default()),
         None => error_response(StatusCode::NOT_FOUND, "no such command runs here"),
     }

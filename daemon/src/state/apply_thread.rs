@@ -6,10 +6,10 @@
 //! its own write, and ensures that a job that has left State is found in the history.
 
 use super::raft_thread::RaftThreadMessage;
-use super::replica_threads::RaftReplicaError;
+use super::replica_threads::RaftReplicaStartError;
 use super::snapshotter::Snapshotter;
 use super::{ApplyThreadMessage, CommittedEntryBatch, ProposalWaiter, exit_fatally, exit_on_panic};
-use crate::state::applied_state::AppliedStatePublisher;
+use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::{JobOutcomeMetricLabel, NodeMetrics};
 use crate::state::proposer::{ClusterClockDeltaTracker, ProposalResult, ProposeError};
 use crate::state::raft_role::RaftLeadershipView;
@@ -196,7 +196,7 @@ impl RaftEntryApplier {
             None => self.state.apply(entry.index, entry.term, proposal),
         };
         if self.state.feature_level > FEATURE_LEVEL {
-            let error = RaftReplicaError::Level(self.state.feature_level);
+            let error = RaftReplicaStartError::Level(self.state.feature_level);
             exit_fatally("this version is too old for its cluster", &error);
         }
         for effect in effects {

@@ -34,7 +34,7 @@ pub struct NodeMetrics {
     pub log_syncs: AtomicU64,
     /// Batches written to the raft log.
     pub log_groups: AtomicU64,
-    pub log_held_back: CompactionAwaitingHistoryMetrics,
+    pub log_held_back: BlockedLogCompactionMetrics,
     /// Measures how long writes to the raft log have been stalled, if they are.
     pub log_stalls: ConditionDurationMetric,
     /// Whether disk space is low. No spare log segment is prepared while it is.
@@ -53,12 +53,12 @@ pub struct NodeMetrics {
 /// Counts the log entries that cannot be compacted until a majority has the entries' history
 /// records on disk.
 #[derive(Default)]
-pub struct CompactionAwaitingHistoryMetrics {
+pub struct BlockedLogCompactionMetrics {
     entries: AtomicU64,
     waits: ConditionDurationMetric,
 }
 
-impl CompactionAwaitingHistoryMetrics {
+impl BlockedLogCompactionMetrics {
     /// Sets the number of raft log entries whose compaction is blocked.
     pub fn set_blocked_entries(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);

@@ -9,7 +9,7 @@
 //! These modules assert their invariants. A failure logs its cause and exits the process, because a
 //! partly working node is worse than a stopped one.
 
-pub mod applied_state;
+pub mod applied_state_publisher;
 pub mod apply_thread;
 mod entry_cache_budget;
 mod halt_reason;
@@ -24,7 +24,7 @@ pub mod replica_threads;
 pub mod snapshotter;
 pub mod task_supervisor;
 
-use crate::local::last_run;
+use crate::local::previous_daemon_exit;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
@@ -118,7 +118,7 @@ pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
         let (why, wait) = broadcast_fatal_cause(format!("{what}: {why}"));
-        last_run::record_fatal_error(why);
+        previous_daemon_exit::record_fatal_error(why);
         std::thread::sleep(*wait);
     });
     std::process::exit(70);

@@ -26,9 +26,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::compaction::{
-    DurableHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
+    DurableJobHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
 };
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::{
@@ -65,14 +65,14 @@ pub enum RaftThreadMessage {
     /// A local snapshot is durable.
     Snapshotted {
         /// The snapshot's log position.
-        position: LogPosition,
+        position: RaftLogPosition,
         /// The membership at that position.
         membership: Membership,
         /// The index of the newest history record that the snapshot covers.
         record: u64,
     },
     /// The range of history records that each member has on disk, by raft id.
-    DurableRanges(BTreeMap<u64, DurableHistoryRange>),
+    DurableRanges(BTreeMap<u64, DurableJobHistoryRange>),
     /// A raft message from a peer.
     Message {
         /// The sender's raft id.
@@ -84,12 +84,12 @@ pub enum RaftThreadMessage {
     /// The snapshot that the leader offered is downloaded and durable.
     Fetched {
         /// The snapshot's log position.
-        position: LogPosition,
+        position: RaftLogPosition,
         /// The State in the snapshot.
         state: Box<State>,
     },
     /// The offered snapshot is not available from any member. The leader may offer another one.
-    SnapshotMissing(LogPosition),
+    SnapshotMissing(RaftLogPosition),
     /// Whether this node may become leader. A node that lacks acknowledged history records must not
     /// become leader.
     Electable(bool),
@@ -110,7 +110,7 @@ pub trait RaftPeerSender: Send + Sync {
     fn announce_upcoming_message(&self, to: u64);
     /// Starts fetching the snapshot at this position. [`RaftThreadMessage::Fetched`] or
     /// `RaftThreadMessage::SnapshotMissing` follows, unless another snapshot is requested first.
-    fn fetch_snapshot(&self, mark: LogPosition);
+    fn fetch_snapshot(&self, mark: RaftLogPosition);
     /// Whether a member is downloading this node's snapshot at `index`, and so needs no new offer.
     fn is_serving_snapshot(&self, index: u64) -> bool;
     /// Whether a client call is waiting for the members to apply an entry. If so, the commit index
@@ -123,7 +123,7 @@ struct PendingSnapshotOffer {
     from: u64,
     message: Bytes,
     term: u64,
-    position: LogPosition,
+    position: RaftLogPosition,
 }
 
 /// The encoded prefix of a snapshot message: protobuf field 1, the message type.
@@ -138,7 +138,7 @@ impl PendingSnapshotOffer {
         // A malformed message is passed on to the raft node, which rejects it.
         let read = eraftpb::Message::parse_from_bytes(message).ok()?;
         let meta = read.get_snapshot().get_metadata();
-        let position = LogPosition { index: meta.index, term: meta.term };
+        let position = RaftLogPosition { index: meta.index, term: meta.term };
         Some(PendingSnapshotOffer { from, message: message.clone(), term: read.term, position })
     }
 }
@@ -471,7 +471,7 @@ impl RaftThread {
 
     fn publish_role(
         &mut self,
-        replica::RaftRoleTermAndLeader { role, term, leader, .. }: replica::RaftRoleTermAndLeader,
+        replica::RaftLeadershipState { role, term, leader, .. }: replica::RaftLeadershipState,
     ) {
         let leads = role == replica::Role::Leader;
         let was_handed = self.transfer_term == Some(term);
@@ -600,13 +600,13 @@ impl RaftThread {
         }
     }
 
-    fn reject_request(&mut self, ticket: u64, reason: replica::RaftRefusalReason) {
+    fn reject_request(&mut self, ticket: u64, reason: replica::RaftRequestRefusalReason) {
         if let Some(proposed) = self.proposed.remove(&ticket) {
             let _ = proposed.reply.send(refusal_to_proposal_result(reason));
         }
         if let Some(reply) = self.reads.remove(&ticket) {
             let error = match reason {
-                replica::RaftRefusalReason::TooBusy => ProposeError::TooBusy,
+                replica::RaftRequestRefusalReason::TooBusy => ProposeError::TooBusy,
                 _ => ProposeError::NotMaster,
             };
             let _ = reply.send(Err(error));
@@ -623,8 +623,8 @@ fn fail_waiters(waiters: BTreeMap<(u64, u64), ProposalWaiter>) {
 
 /// Maps raft's refusal to a result for the proposer. A permanent refusal must not map to a
 /// transient error, or the proposer would retry forever.
-fn refusal_to_proposal_result(reason: replica::RaftRefusalReason) -> ProposalResult {
-    use replica::RaftRefusalReason as R;
+fn refusal_to_proposal_result(reason: replica::RaftRequestRefusalReason) -> ProposalResult {
+    use replica::RaftRequestRefusalReason as R;
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),
         R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),

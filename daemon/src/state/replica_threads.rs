@@ -9,7 +9,7 @@ use super::{exit_on_panic, log_writer};
 use crate::local::node_identity::Identity;
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::Settings;
-use crate::state::applied_state::AppliedStatePublisher;
+use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{ClusterClockDeltaTracker, LocalRaftRequest, RaftRequestSink};
 use crate::state::raft_role::RaftLeadershipView;
@@ -38,7 +38,7 @@ use tokio::sync::watch;
 const BATCHES_MAX: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
-pub enum RaftReplicaError {
+pub enum RaftReplicaStartError {
     /// Snapshot or log are damaged or cannot be read.
     #[error("snapshot and log cannot be recovered")]
     Recover(#[source] RaftRecoveryError),
@@ -59,7 +59,7 @@ pub enum RaftReplicaError {
     Thread(#[source] std::io::Error),
 }
 
-pub struct RecoveredReplica {
+pub struct LoadedRaftReplica {
     data: PathBuf,
     raft_id: u64,
     state: State,
@@ -82,21 +82,24 @@ pub struct RaftReplicaDependencies {
     pub role: watch::Sender<RaftLeadershipView>,
 }
 
-impl RecoveredReplica {
+impl LoadedRaftReplica {
     /// Loads the newest snapshot and the log entries after it.
     ///
     /// # Errors
     /// The files are corrupt, or an I/O error occurs.
-    pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, RaftReplicaError> {
+    pub fn load(
+        data: &Path,
+        identity: &Identity,
+    ) -> Result<LoadedRaftReplica, RaftReplicaStartError> {
         let disk = FilesystemRaftDisk::new(data);
         let recovered =
             recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
-                .map_err(RaftReplicaError::Recover)?;
+                .map_err(RaftReplicaStartError::Recover)?;
         for finding in &recovered.findings {
             tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.description);
         }
         let state = tiebeam_core::state_snapshot::decode(&recovered.body)
-            .map_err(RaftReplicaError::State)?;
+            .map_err(RaftReplicaStartError::State)?;
         check_feature_level(&recovered.start)?;
         tracing::info!(
             snapshot = state.applied,
@@ -104,7 +107,7 @@ impl RecoveredReplica {
             torn_bytes = recovered.torn_bytes,
             "log and snapshot recovered"
         );
-        Ok(RecoveredReplica {
+        Ok(LoadedRaftReplica {
             data: data.to_owned(),
             raft_id: identity.raft_id(),
             state,
@@ -140,7 +143,7 @@ impl RecoveredReplica {
         self,
         settings: &Settings,
         wiring: RaftReplicaDependencies,
-    ) -> Result<ReplicaThreads, RaftReplicaError> {
+    ) -> Result<ReplicaThreads, RaftReplicaStartError> {
         let raft = &settings.raft;
         let node_settings = RaftNodeSettings {
             election_tick: raft.election_ticks as usize,
@@ -150,7 +153,7 @@ impl RecoveredReplica {
         };
         let alone = is_sole_member(&self.start.snapshot.membership, self.raft_id);
         let floor = self.start.floor.index;
-        let node = RaftNode::new(node_settings, self.start).map_err(RaftReplicaError::Node)?;
+        let node = RaftNode::new(node_settings, self.start).map_err(RaftReplicaStartError::Node)?;
         let (to_raft, from_all) = wiring.queue;
         let (to_log, for_log) = channel();
         let (to_apply, for_apply) = sync_channel(BATCHES_MAX);
@@ -206,13 +209,13 @@ impl RecoveredReplica {
 
 /// Fails if a committed entry raises the feature level beyond this version's. Entries that may be
 /// uncommitted are checked when they are applied.
-fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaError> {
+fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaStartError> {
     let commit = start.hard_state.commit;
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
     let highest =
         committed.filter_map(|entry| Proposal::peek_raised_feature_level(&entry.payload)).max();
     match highest.filter(|level| *level > FEATURE_LEVEL) {
-        Some(level) => Err(RaftReplicaError::Level(level)),
+        Some(level) => Err(RaftReplicaStartError::Level(level)),
         None => Ok(()),
     }
 }
@@ -221,9 +224,12 @@ fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaErro
 pub(super) fn spawn_critical_thread(
     name: &'static str,
     work: impl FnOnce() + Send + 'static,
-) -> Result<JoinHandle<()>, RaftReplicaError> {
+) -> Result<JoinHandle<()>, RaftReplicaStartError> {
     let work = move || exit_on_panic(|| format!("the thread `{name}` failed"), work);
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(RaftReplicaError::Thread)
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(work)
+        .map_err(RaftReplicaStartError::Thread)
 }
 
 /// Handles to the running raft, log writer and apply threads.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::report;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
@@ -214,7 +214,10 @@ pub fn snapshot_meta(state: &State) -> SnapshotMeta {
         state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)
     };
     let membership = Membership { voters: ids(true).collect(), learners: ids(false).collect() };
-    SnapshotMeta { position: LogPosition { index: state.applied, term: state.term }, membership }
+    SnapshotMeta {
+        position: RaftLogPosition { index: state.applied, term: state.term },
+        membership,
+    }
 }
 
 fn write_snapshot(

@@ -41,30 +41,30 @@ impl Drop for TempFileGuard {
     }
 }
 
-pub struct IncomingFile {
+pub struct HashingTempFile {
     path: TempFileGuard,
     file: File,
     bytes: u64,
     hash: Context,
 }
 
-impl std::fmt::Debug for IncomingFile {
+impl std::fmt::Debug for HashingTempFile {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{} bytes in {}", self.bytes, self.path().display())
     }
 }
 
-impl IncomingFile {
-    pub fn create_in(folder: &Path) -> io::Result<IncomingFile> {
-        TempFileGuard::create_in(folder).map(IncomingFile::new)
+impl HashingTempFile {
+    pub fn create_in(folder: &Path) -> io::Result<HashingTempFile> {
+        TempFileGuard::create_in(folder).map(HashingTempFile::new)
     }
 
-    pub fn create(path: PathBuf) -> io::Result<IncomingFile> {
-        TempFileGuard::create(path).map(IncomingFile::new)
+    pub fn create(path: PathBuf) -> io::Result<HashingTempFile> {
+        TempFileGuard::create(path).map(HashingTempFile::new)
     }
 
-    fn new((path, file): (TempFileGuard, File)) -> IncomingFile {
-        IncomingFile { path, file, bytes: 0, hash: Context::new(&SHA256) }
+    fn new((path, file): (TempFileGuard, File)) -> HashingTempFile {
+        HashingTempFile { path, file, bytes: 0, hash: Context::new(&SHA256) }
     }
 
     pub fn append(&mut self, chunk: &[u8]) -> io::Result<()> {

@@ -6,11 +6,11 @@
 //! referenced.
 
 pub mod blobs;
-pub mod bucket_folder;
+pub mod bucket_mirror_directory;
 pub mod crash_point;
 pub mod durable_file;
 pub mod file_store;
 pub mod history;
 pub mod incoming_file;
 pub mod job_yaml;
-pub mod keyed_limiter;
+pub mod keyed_concurrency_limiter;

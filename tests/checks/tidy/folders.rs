@@ -27,23 +27,23 @@ const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
 const SHARED_BY_JOBS: [&str; 18] = [
-    "app_section_writes",
-    "backup_stores",
-    "data_volumes",
+    "app_config_writes",
+    "backup_store_lookup",
+    "data_volume_access",
     "database_handle",
     "database_switchover",
     "environment_traits",
     "error",
     "job_context",
     "job_definition",
-    "job_subject",
+    "job_affected_resources",
     "job_summary",
     "node_batches",
     "node_selector",
-    "path_permits",
-    "plan_lookup",
-    "plugin_declarations",
-    "plugin_run",
+    "config_path_permits",
+    "saved_plan_records",
+    "plugin_job_definitions",
+    "plugin_job_execution",
     "future_job_names",
 ];
 /// These groups may import `devices`.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::device_action::ActionOnDevice;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
-use tiebeam_devices::action_request::DRAIN_REASON_PREFIX;
+use tiebeam_core::raft_proposal::JobFunctionResult;
+use tiebeam_devices::probe_action_request::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
@@ -102,7 +102,7 @@ impl SimulatedSite {
     }
 
     /// Checks the job function's own error message, because a cancel replaces it in the record.
-    pub fn check_plan(&mut self, job: u64, plan: &JobReadsWritesAndOutput) {
+    pub fn check_plan(&mut self, job: u64, plan: &JobFunctionResult) {
         let why = plan.error.as_deref().unwrap_or_default();
         let differs = why.contains("code changed") || why.contains("what is recorded as");
         self.require(!differs, format_args!("job {job} ran differently: {why}"));

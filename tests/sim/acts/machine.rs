@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
-use tiebeam_devices::device_state::DeviceState;
+use tiebeam_devices::device_liveness::DeviceLivenessState;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
@@ -159,11 +159,11 @@ impl SimulatedSite {
         checks: &[DeviceCheckKind],
     ) -> DeviceCheckReport {
         let state = match self.machines[target.name.as_str()].phase {
-            Phase::Up if target.has_liveness_check() => DeviceState::Up,
-            Phase::Up => DeviceState::Partly,
-            Phase::Booting | Phase::Hung => DeviceState::Hung,
-            Phase::Off => DeviceState::Off,
-            Phase::Unpowered => DeviceState::Unknown,
+            Phase::Up if target.has_liveness_check() => DeviceLivenessState::Up,
+            Phase::Up => DeviceLivenessState::Partly,
+            Phase::Booting | Phase::Hung => DeviceLivenessState::Hung,
+            Phase::Off => DeviceLivenessState::Off,
+            Phase::Unpowered => DeviceLivenessState::Unknown,
         };
         let cells = checks.iter().map(|check| (check.clone(), self.cell(target, check))).collect();
         DeviceCheckReport { cells, state: Some(state), ..DeviceCheckReport::default() }

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, MarkJobsCommittedProposal, StartWaitingJobProposal,
-};
-use tiebeam_executor::call_admission::{
-    self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome, RedactedParams,
+    Body, JobFunctionResult, MarkJobsCommittedProposal, StartWaitingJobProposal,
 };
 use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_executor::job_call_admission::{
+    self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome, RedactedJobParams,
+};
 use tiebeam_executor::job_function_driver::{
     JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, ProposalOutcome, STOP_GRACE_US,
 };
@@ -37,7 +37,7 @@ impl SimulatedSite {
     ) -> Result<String, JobError> {
         let state = &*self.state;
         let declaration = &tiebeam_jobs::find_job(job).unwrap().declaration;
-        let principal = CallingUserAndTime {
+        let principal = JobCaller {
             user,
             now: tiebeam_core::credential_expiry::ClusterAndWallTime::from_cluster_time(
                 self.now_us(),
@@ -51,22 +51,26 @@ impl SimulatedSite {
             tiebeam_jobs::rights_with_permit_scope(state, principal, declaration, params)
         };
         let others = (needs, Value::to_string, NoFaults);
-        let call = match call_admission::admit_job_call(state, declaration, caller, kwargs, others)
-        {
-            Ok(call) => call,
-            Err(JobCallAdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
-            Err(JobCallAdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
-        };
+        let call =
+            match job_call_admission::admit_job_call(state, declaration, caller, kwargs, others) {
+                Ok(call) => call,
+                Err(JobCallAdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
+                Err(JobCallAdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
+            };
         if let Some(id) = call.existing_job_id(state) {
             return Ok(id);
         }
         (declaration.state_check)(state, principal, &call.params)?;
         let inputs = json!(call.params).to_string();
         let master = (self.master, state.term);
-        let submission =
-            call.build_submission(state, master, RedactedParams::default(), Some(inputs.clone()));
+        let submission = call.build_submission(
+            state,
+            master,
+            RedactedJobParams::default(),
+            Some(inputs.clone()),
+        );
         let answer =
-            call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
+            job_call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let JobSubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
         self.trace(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
@@ -148,10 +152,7 @@ async fn run_to_end(world: &SimulatedJobEnvironment) {
     }
 }
 
-async fn plan(
-    world: &SimulatedJobEnvironment,
-    run: &mut JobFunctionDriver,
-) -> JobReadsWritesAndOutput {
+async fn plan(world: &SimulatedJobEnvironment, run: &mut JobFunctionDriver) -> JobFunctionResult {
     let job = run.job().clone();
     let view = run.state_seen_by_job().clone();
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();

@@ -6,12 +6,12 @@ use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
 use super::site::{ActFault, Sim, SimulatedSite};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{Body, CommandEnded};
-use tiebeam_devices::action_request::{
-    DeviceActionRequest, INCOMPLETE, NOT_SENT, PowerRequest, PreparedDeviceRequest,
+use tiebeam_devices::probe_action_request::{
+    BmcPowerAction, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
     SlurmDrainRequest,
 };
 use tiebeam_executor::device_request_expiry;
-use tiebeam_jobs::CommandRequest;
+use tiebeam_jobs::JobOsCommandRequest;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
@@ -27,7 +27,7 @@ pub fn poll_commands(sim: &Sim) {
             if let Some(life) = site.current_boot(command.node)
                 && site.journal.insert((job.sequence, command.key.clone()))
             {
-                let request: CommandRequest = serde_json::from_str(&command.spec).unwrap();
+                let request: JobOsCommandRequest = serde_json::from_str(&command.spec).unwrap();
                 let job = job.sequence;
                 let command = command.clone();
                 let act = request.act.unwrap();
@@ -131,7 +131,7 @@ impl Request {
         let on = if by_outlets {
             DeviceActionRequest::Feed(Vec::new())
         } else {
-            DeviceActionRequest::Power(PowerRequest::On)
+            DeviceActionRequest::Power(BmcPowerAction::On)
         };
         take_effect(&mut site, name, &on);
         Some(0)
@@ -144,10 +144,12 @@ fn take_effect(site: &mut SimulatedSite, name: &str, step: &DeviceActionRequest)
             unreachable!("no act updates firmware")
         }
         DeviceActionRequest::Ssh => site.shut_down(name, Booting),
-        DeviceActionRequest::Power(PowerRequest::SoftOff) => site.shut_down(name, Off),
-        DeviceActionRequest::Power(PowerRequest::On) => site.set_phase_from(name, &[Off], Booting),
-        DeviceActionRequest::Power(PowerRequest::Off) => site.set_phase_from(name, POWERED, Off),
-        DeviceActionRequest::Power(PowerRequest::Reset) => {
+        DeviceActionRequest::Power(BmcPowerAction::SoftOff) => site.shut_down(name, Off),
+        DeviceActionRequest::Power(BmcPowerAction::On) => {
+            site.set_phase_from(name, &[Off], Booting)
+        }
+        DeviceActionRequest::Power(BmcPowerAction::Off) => site.set_phase_from(name, POWERED, Off),
+        DeviceActionRequest::Power(BmcPowerAction::Reset) => {
             site.set_phase_from(name, POWERED, Booting)
         }
         DeviceActionRequest::Program { program, .. } if program.argv[0] == KICK => {

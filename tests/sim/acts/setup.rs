@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
 use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, PlannedStateWrite, Proposal, RaftProposalHeader,
+    Body, JobFunctionResult, PlannedStateWrite, Proposal, RaftProposalHeader,
     SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
@@ -45,10 +45,10 @@ fn add_voter(state: &mut State, node: u32) {
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));
     value["address"] = json!(format!("127.0.0.{node}:20003"));
     let writes = vec![PlannedStateWrite::Set { path: State::node_path(node).to_string(), value }];
-    let plan = JobReadsWritesAndOutput {
+    let plan = JobFunctionResult {
         writes,
         error: None,
-        ..JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "")
+        ..JobFunctionResult::unsuccessful(state.revision, Outcome::Ok, "")
     };
     let entry = SingleEntryJobProposal {
         submission: fixture::config_set_submission(state),

@@ -12,8 +12,8 @@ use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{
-    Body, CommandRunIntent, ExpireDeviceRequestProposal, MemoizedJobValueProposal,
-    MidJobLockProposal,
+    AcquireJobLockProposal, Body, ExpireDeviceRequestProposal, MemoizedJobValueProposal,
+    NodeCommandIntentProposal,
 };
 use tiebeam_core::{ConfigPath, Job, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
@@ -21,14 +21,14 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_next_step::{
-    self, CommandNodeLiveness, CommandProposalRetryDecision, NextJobNodeCommandStep,
+    self, CommandNodeLiveness, CommandProposalRetryDecision, NodeCommandDispatchStep,
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
 use tiebeam_jobs::environment_traits::{
-    ClusterAccess, CryptoOperationsForJobs, JobClock, ProbeAndImageStoreAccess,
+    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, JobClock,
 };
-use tiebeam_jobs::{CommandRequest, JobEnvironment, JobError};
+use tiebeam_jobs::{JobEnvironment, JobError, JobOsCommandRequest};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 
@@ -69,10 +69,10 @@ impl SimulatedJobEnvironment {
 
     fn next_action(
         &self,
-        request: &CommandRequest,
+        request: &JobOsCommandRequest,
         digest: &str,
         began_us: u64,
-    ) -> NextJobNodeCommandStep {
+    ) -> NodeCommandDispatchStep {
         let site = self.sim.site();
         let online = site.seems_online(request.node) || site.must_stop(self.job);
         let node = CommandNodeLiveness::from_offline_duration(
@@ -89,7 +89,7 @@ impl SimulatedJobEnvironment {
         )
     }
 
-    async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
+    async fn run_command(self, request: JobOsCommandRequest) -> Result<CommandRecord, JobError> {
         let intent = self.intent(&request);
         let began_us = self.cluster_time_us();
         loop {
@@ -104,24 +104,25 @@ impl SimulatedJobEnvironment {
                     self.clone().propose(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
                 }
-                Ok(_) | Err(NextJobNodeCommandStep::Await | NextJobNodeCommandStep::AwaitNode) => {
+                Ok(_)
+                | Err(NodeCommandDispatchStep::Await | NodeCommandDispatchStep::AwaitNode) => {
                     self.sim.clock.sleep(TICK).await
                 }
-                Err(NextJobNodeCommandStep::Ended(record)) => return Ok(*record),
-                Err(NextJobNodeCommandStep::Refused(refusal)) => return Err(refusal.into()),
-                Err(NextJobNodeCommandStep::GiveUpNode(key)) => {
+                Err(NodeCommandDispatchStep::Ended(record)) => return Ok(*record),
+                Err(NodeCommandDispatchStep::Refused(refusal)) => return Err(refusal.into()),
+                Err(NodeCommandDispatchStep::GiveUpNode(key)) => {
                     drop(self.record_value(&key, Value::Null).await?)
                 }
-                Err(NextJobNodeCommandStep::ProposeIntent) => {
+                Err(NodeCommandDispatchStep::ProposeIntent) => {
                     self.clone().propose(Body::Intent(intent.clone())).await?
                 }
             }
         }
     }
 
-    fn intent(&self, request: &CommandRequest) -> CommandRunIntent {
+    fn intent(&self, request: &JobOsCommandRequest) -> NodeCommandIntentProposal {
         let spec = serde_json::to_string(request).unwrap();
-        CommandRunIntent {
+        NodeCommandIntentProposal {
             job: self.job,
             key: request.key.clone(),
             node: request.node,
@@ -182,11 +183,11 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccess {
+    fn cluster(&self) -> &dyn ClusterAccessForJobs {
         self
     }
 
-    fn devices(&self) -> &dyn ProbeAndImageStoreAccess {
+    fn devices(&self) -> &dyn DeviceAccessForJobs {
         self
     }
 
@@ -198,7 +199,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self.sim.site().state.jobs.get(&self.job).cloned()
     }
 
-    fn run_command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
+    fn run_command(&self, request: JobOsCommandRequest) -> Later<Result<CommandRecord, JobError>> {
         Box::pin(self.clone().run_command(request))
     }
 
@@ -207,7 +208,9 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     }
 
     fn try_acquire_lock(&self, lock: JobPathLock) -> Later<Result<(), JobError>> {
-        Box::pin(self.clone().propose(Body::Acquire(MidJobLockProposal { job: self.job, lock })))
+        Box::pin(
+            self.clone().propose(Body::Acquire(AcquireJobLockProposal { job: self.job, lock })),
+        )
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {

@@ -8,19 +8,19 @@ use std::sync::Arc;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    FinishJobProposal, JobReadsWritesAndOutput, MarkJobsCommittedProposal, RaftProposalHeader,
+    FinishJobProposal, JobFunctionResult, MarkJobsCommittedProposal, RaftProposalHeader,
     StartWaitingJobProposal,
 };
-use tiebeam_core::schedules::{RewindSchedulesProposal, ScheduledRun};
+use tiebeam_core::schedules::{CronRunTrigger, RewindSchedulesProposal};
 use tiebeam_core::{
     ApplyResult, Body, ConfigPath, Job, Proposal, RaftApplyEffect, State, feature_level, fixture,
     saved_plans, state_snapshot,
 };
-use tiebeam_executor::call_admission::{
-    AdmittedCall, JobCallAdmissionError, JobCallContext, admit_job_call,
-};
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::{refused_scheduled_run, saved_plan_binding};
+use tiebeam_executor::job_call_admission::{
+    AdmittedJobCall, JobCallAdmissionError, JobCallContext, admit_job_call,
+};
+use tiebeam_executor::{refused_scheduled_run, saved_plan_params};
 use tiebeam_jobs::environment_traits::{
     CryptoOperationsForJobs, DerivedSecretHashAndNonce, JobClock, SealedSecret, stub,
 };
@@ -158,11 +158,11 @@ impl Site {
         user: &str,
         name: &str,
         mut kwargs: JobCallOptions,
-    ) -> Result<AdmittedCall, RpcError> {
+    ) -> Result<AdmittedJobCall, RpcError> {
         let declaration = &find_job(name).unwrap().declaration;
         let plan = kwargs.plan.clone().map(|id| {
             let record = self.records.get(&id).ok_or(saved_plans::unknown_plan_error(&id))?;
-            saved_plan_binding::complete_call_from_saved_plan(declaration, &mut kwargs, record)
+            saved_plan_params::complete_call_from_saved_plan(declaration, &mut kwargs, record)
         });
         let plan = plan.transpose()?;
         let digest = |call: &Value| canonical::hex(&canonical::digest(call));
@@ -184,7 +184,7 @@ impl Site {
         name: &str,
         run: (&str, Params, bool),
         job: Option<Arc<Job>>,
-    ) -> JobReadsWritesAndOutput {
+    ) -> JobFunctionResult {
         let (user, params, dry_run) = run;
         let world = Arc::new(SimulatedJobEnvironment { now: self.now, job });
         let run = Run::new(user.to_owned(), params, Arc::new(self.state.clone()), world);
@@ -197,7 +197,7 @@ impl Site {
         }
     }
 
-    fn to_proposal(&self, call: &AdmittedCall) -> Body {
+    fn to_proposal(&self, call: &AdmittedJobCall) -> Body {
         let commit = |_: &str, _: &[u8]| Ok::<_, Infallible>("sha256:0".to_owned());
         let Ok(shown) = call.redacted_params(&self.state, commit);
         if !call.try_reserve_single_entry_locks(&self.state, &mut Default::default()) {
@@ -302,7 +302,7 @@ impl Site {
                 &find_job(&run.schedule.job).unwrap().declaration,
                 self.caller(run.user()),
                 MASTER,
-                ScheduledRun { refusal: Some(why), ..run.claim },
+                CronRunTrigger { refusal: Some(why), ..run.claim },
             ))),
         }
     }

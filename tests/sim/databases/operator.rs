@@ -4,16 +4,12 @@
 use super::world::DatabaseWorld;
 use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionQuorum};
 use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 impl DatabaseWorld {
-    pub fn health(&self) -> DatabaseWithInstanceStatuses {
+    pub fn health(&self) -> DatabaseHealthView {
         let database = self.database().clone();
-        DatabaseWithInstanceStatuses {
-            database,
-            instances: self.observed_instances(),
-            spares: [].into(),
-        }
+        DatabaseHealthView { database, instances: self.observed_instances(), spares: [].into() }
     }
 
     pub fn act_as_operator(&mut self) -> &'static str {

@@ -20,7 +20,7 @@ use tiebeam_executor::command_journal::{
     CommandJournalLine, CommandStartDecision, FailedCommandStartOutcome,
 };
 use tiebeam_executor::command_result::{
-    CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState,
+    CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
 };
 use tiebeam_replica::RaftNodeInput;
 
@@ -314,13 +314,10 @@ impl Simulation {
         let end = match self.command_state(at, name)? {
             Ok(NodeCommandProcessState::Ended(end)) => *end,
             Ok(NodeCommandProcessState::Refused { why }) => {
-                CommandResultAndOutput::without_run_details(CommandOutcomeKind::Refused, why)
+                NodeCommandResult::without_run_details(CommandOutcomeKind::Refused, why)
             }
             Ok(NodeCommandProcessState::Unknown { evidence }) => {
-                CommandResultAndOutput::without_run_details(
-                    CommandOutcomeKind::Indeterminate,
-                    evidence,
-                )
+                NodeCommandResult::without_run_details(CommandOutcomeKind::Indeterminate, evidence)
             }
             Ok(NodeCommandProcessState::NotStarted) => {
                 return Ok(Some(CommandAgentActionResult::Failed(

@@ -1,7 +1,7 @@
 //! The first files of a simulated member, and the log settings of all of them.
 
 use tiebeam_core::{State, state_snapshot as state_bytes};
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
@@ -25,7 +25,7 @@ pub(super) fn init(
     membership: Membership,
 ) -> Result<(), String> {
     let body = state_bytes::encode(state);
-    let mark = LogPosition { index: state.applied, term: state.term };
+    let mark = RaftLogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position: mark, membership };
     let rng = Box::new(SeededRng::new(seed));
     bootstrap(disk.clone(), log_settings(), rng, meta, &body).map_err(|error| format!("{error:?}"))

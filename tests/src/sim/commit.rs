@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::MemberApplyProgress;
 use tiebeam_executor::change_propagation_wait::{
-    self, MemberApplyWaitTracker, MemberProgressSource,
+    self, MemberApplyProgressSource, MemberApplyWaitTracker,
 };
 
 /// Entries that a member may be behind and count as caught up.
@@ -56,7 +56,7 @@ impl ProgressReports {
 
 impl Simulation {
     /// This node's view of member progress, by raft id.
-    pub(super) fn member_view(&self, at: usize) -> impl MemberProgressSource + use<> {
+    pub(super) fn member_view(&self, at: usize) -> impl MemberApplyProgressSource + use<> {
         let online_us = 20 * self.settings.pace.tick_us;
         let reports = &self.machines[at].pipeline.reports;
         let known = |(place, machine): (usize, &super::machine::Machine)| {

@@ -15,7 +15,7 @@ use tiebeam_core::config_tree::Hash;
 use tiebeam_core::{State, state_snapshot};
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, JobRecord};
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
 
@@ -266,9 +266,9 @@ impl Archive {
     }
 
     /// The range of the newest extent. All records in an extent are durable.
-    pub(super) fn durable_range(&self) -> DurableHistoryRange {
+    pub(super) fn durable_range(&self) -> DurableJobHistoryRange {
         let newest = self.extents.last();
-        newest.map_or(DurableHistoryRange::default(), |newest| DurableHistoryRange {
+        newest.map_or(DurableJobHistoryRange::default(), |newest| DurableJobHistoryRange {
             from: newest.before.index + 1,
             to: newest.end.index,
         })

@@ -7,8 +7,8 @@
 use super::clients::USERS;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_executor::fault_injection::{FaultInjector, SkippableExecutorStep};
+use tiebeam_executor::fault_injection::{FaultInjector, InjectableExecutorFault};
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_replica::membership::RaftMemberChange;
 
 /// A deliberately injected bug.
@@ -76,7 +76,7 @@ pub enum InjectedBug {
 pub struct InjectedFaults(pub Option<InjectedBug>);
 
 impl FaultInjector for InjectedFaults {
-    fn should_skip_step(&self, step: SkippableExecutorStep) -> bool {
+    fn should_skip_step(&self, step: InjectableExecutorFault) -> bool {
         self.0.and_then(InjectedBug::step) == Some(step)
     }
 }
@@ -152,17 +152,17 @@ impl InjectedBug {
     }
 
     /// The step of the executor that it leaves out.
-    fn step(self) -> Option<SkippableExecutorStep> {
+    fn step(self) -> Option<InjectableExecutorFault> {
         Some(match self {
-            InjectedBug::SkipReadsCheck => SkippableExecutorStep::SendReads,
+            InjectedBug::SkipReadsCheck => InjectableExecutorFault::SendReads,
             InjectedBug::ReuseRequestId | InjectedBug::ShareRequestIds => {
-                SkippableExecutorStep::DigestCall
+                InjectableExecutorFault::DigestCall
             }
-            InjectedBug::DropRequestId => SkippableExecutorStep::SendRequestId,
-            InjectedBug::ForgetWaitingJobs => SkippableExecutorStep::ScheduleWaiting,
-            InjectedBug::ForgetJournal => SkippableExecutorStep::ReadJournal,
-            InjectedBug::GuessTheEnd => SkippableExecutorStep::AdmitDoubt,
-            InjectedBug::TellBeforeFence => SkippableExecutorStep::FenceFirst,
+            InjectedBug::DropRequestId => InjectableExecutorFault::SendRequestId,
+            InjectedBug::ForgetWaitingJobs => InjectableExecutorFault::ScheduleWaiting,
+            InjectedBug::ForgetJournal => InjectableExecutorFault::ReadJournal,
+            InjectedBug::GuessTheEnd => InjectableExecutorFault::AdmitDoubt,
+            InjectedBug::TellBeforeFence => InjectableExecutorFault::FenceFirst,
             _ => return None,
         })
     }
@@ -180,7 +180,7 @@ pub(super) fn counts_removed(plant: Option<InjectedBug>, change: RaftMemberChang
 
 /// The job that another user made under the request id of this call.
 pub(super) fn find_other_users_job(
-    call: &AdmittedCall<InjectedFaults>,
+    call: &AdmittedJobCall<InjectedFaults>,
     state: &State,
 ) -> Option<String> {
     let made_by = |user: &&str| {

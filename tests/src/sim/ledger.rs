@@ -14,7 +14,7 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::RaftLogEntry;
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 
 /// A fingerprint of the State after an entry. Every replay must produce the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(super) struct Ledger {
     /// Strings that must not appear on any disk.
     pub(super) secrets: BTreeSet<String>,
     /// The last observed durable history range of each member, by raft id.
-    pub(super) held: BTreeMap<u64, DurableHistoryRange>,
+    pub(super) held: BTreeMap<u64, DurableJobHistoryRange>,
     /// The leader of each term.
     pub(super) leaders: BTreeMap<u64, u32>,
     /// Commands that the log holds, by job, key and node, with the term of their intent.
@@ -139,7 +139,7 @@ impl Ledger {
     /// Records a member's durable history range. A restarted member reports only up to its snapshot
     /// until it has replayed its log. The earlier end still counts, because the log has those
     /// records.
-    pub(super) fn record_durable_range(&mut self, raft_id: u64, held: DurableHistoryRange) {
+    pub(super) fn record_durable_range(&mut self, raft_id: u64, held: DurableJobHistoryRange) {
         let known = self.held.entry(raft_id).or_default();
         if held.to >= known.to || held.from > known.from {
             *known = held;

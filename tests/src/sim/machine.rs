@@ -16,12 +16,12 @@ use super::transfer::Transfers;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
-use tiebeam_replica::{OutgoingRaftMessage, RaftNodeInput, RaftRoleTermAndLeader, Role};
+use tiebeam_replica::{OutgoingRaftMessage, RaftLeadershipState, RaftNodeInput, Role};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
@@ -82,7 +82,7 @@ pub(super) struct Machine {
     /// Time at which each machine last rejected this one as a non-member.
     denied_us: BTreeMap<usize, u64>,
     /// The durable history range that each node reported.
-    held: BTreeMap<usize, DurableHistoryRange>,
+    held: BTreeMap<usize, DurableJobHistoryRange>,
 }
 
 impl Machine {
@@ -219,7 +219,7 @@ impl Simulation {
         }
     }
 
-    fn role_changed(&mut self, at: usize, role: RaftRoleTermAndLeader) {
+    fn role_changed(&mut self, at: usize, role: RaftLeadershipState) {
         self.trace_node(at, || format!("is {:?} in term {}", role.role, role.term));
         if role.role == Role::Leader {
             self.counts.elections += 1;

@@ -6,7 +6,7 @@
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use std::collections::BTreeMap;
 use tiebeam_core::raft_proposal::CommandEnded;
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
 /// Something that one node sends another.
@@ -40,7 +40,7 @@ pub(super) struct Report {
     /// The applied index.
     pub(super) applied: u64,
     /// The durable range of the history.
-    pub(super) held: DurableHistoryRange,
+    pub(super) held: DurableJobHistoryRange,
 }
 
 impl Frame {

@@ -23,15 +23,13 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, JobSubmission, PlannedStateWrite,
-};
-use tiebeam_executor::call_admission::{
-    self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
-    JobReplanCounter, JobSubmitOutcome, StartedJob,
-};
+use tiebeam_core::raft_proposal::{Body, JobFunctionResult, JobSubmission, PlannedStateWrite};
 use tiebeam_executor::change_propagation_wait::{
     MemberApplyWaitTracker, change_index_awaiting_members,
+};
+use tiebeam_executor::job_call_admission::{
+    self, AcceptedJob, AdmittedJobCall, JobCallAdmissionError, JobCallContext,
+    JobConflictRetryDecision, JobReplanCounter, JobSubmitOutcome,
 };
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -47,7 +45,7 @@ pub(super) struct Call {
     pub(super) attempt: u64,
     request: Arc<Request>,
     job: &'static Job,
-    admitted: AdmittedCall<InjectedFaults>,
+    admitted: AdmittedJobCall<InjectedFaults>,
     /// The State that the next plan is computed against.
     view: Arc<State>,
     /// Its locks are in flight.
@@ -194,7 +192,7 @@ impl Simulation {
         let digest = |call: &Value| canonical::hex(&canonical::digest(call)[..16]);
         let others = (tiebeam_jobs::declared_rights, digest, self.injected_faults());
         let admitted =
-            call_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
+            job_call_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
             JobCallAdmissionError::Malformed(error) => error,
             JobCallAdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
@@ -334,18 +332,13 @@ impl Simulation {
     }
 
     /// Plans a job that is done in one entry.
-    fn plan_single_entry(
-        &self,
-        at: usize,
-        call: &Call,
-        view: Arc<State>,
-    ) -> JobReadsWritesAndOutput {
+    fn plan_single_entry(&self, at: usize, call: &Call, view: Arc<State>) -> JobFunctionResult {
         let revision = view.revision;
-        let AdmittedCall { user, params, nonce, .. } = &call.admitted;
+        let AdmittedJobCall { user, params, nonce, .. } = &call.admitted;
         match self.plan(at, call.job, user, params, (view, nonce), None) {
             PlanOutcome::Ended(plan) => *plan,
             PlanOutcome::Waits(_) => {
-                JobReadsWritesAndOutput::unsuccessful(revision, Outcome::Failed, "it waits")
+                JobFunctionResult::unsuccessful(revision, Outcome::Failed, "it waits")
             }
         }
     }
@@ -361,11 +354,8 @@ impl Simulation {
         live: Option<LiveJobContext>,
     ) -> PlanOutcome {
         let Some(process) = &self.machines[at].process else {
-            let plan = JobReadsWritesAndOutput::unsuccessful(
-                view.revision,
-                Outcome::Failed,
-                "the node is down",
-            );
+            let plan =
+                JobFunctionResult::unsuccessful(view.revision, Outcome::Failed, "the node is down");
             return PlanOutcome::Ended(Box::new(plan));
         };
         let world = SimWorld {
@@ -448,7 +438,7 @@ impl Simulation {
             }
             TicketResult::Applied(index, answer) => (index, answer),
         };
-        match call_admission::to_submit_outcome(answer) {
+        match job_call_admission::to_submit_outcome(answer) {
             JobSubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
@@ -466,7 +456,7 @@ impl Simulation {
                 self.record_acked_index(index);
                 self.reply(call.client, call.attempt, Reply::Error(error));
             }
-            JobSubmitOutcome::Started(StartedJob { id, record }) => {
+            JobSubmitOutcome::Started(AcceptedJob { id, record }) => {
                 self.release_locks(at, &mut call);
                 self.record_acked_index(index);
                 let changed = record.as_ref().is_some_and(|r| r.result.result_revision.is_some());
@@ -550,7 +540,7 @@ fn no_master() -> RpcError {
     RpcError::new(ErrorCode::NoMaster, "there is no master to take this call")
 }
 
-fn bring_logins_back(plan: &mut JobReadsWritesAndOutput) {
+fn bring_logins_back(plan: &mut JobFunctionResult) {
     for write in &mut plan.writes {
         if let PlannedStateWrite::Set { path, value } = write
             && path.starts_with("users/")

@@ -22,11 +22,11 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_executor::LocalLeadershipStatus;
-use tiebeam_executor::call_admission::InFlightJobLocks;
+use tiebeam_executor::job_call_admission::ProposedJobLockReservations;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::compaction::{
-    DurableHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
+    DurableJobHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
 };
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::io_traits::{Disk, DiskError};
@@ -35,8 +35,8 @@ use tiebeam_replica::raft_log::{RaftLogError, RaftLogWriter};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
-    LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch, RaftNode, RaftNodeInput,
-    RaftNodeOutput, RaftNodeSettings, RaftRoleTermAndLeader, Role,
+    RaftLeadershipState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch,
+    RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, Role,
 };
 
 /// Entries between snapshots. Small, so that every process run takes several.
@@ -73,8 +73,8 @@ pub(super) struct Process {
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
-    pub(super) inflight_locks: InFlightJobLocks,
-    pub(super) role: RaftRoleTermAndLeader,
+    pub(super) inflight_locks: ProposedJobLockReservations,
+    pub(super) role: RaftLeadershipState,
     stamped_us: u64,
     since_snapshot: u64,
     /// A snapshot's body that was fetched, for the install that follows.
@@ -145,7 +145,7 @@ impl Process {
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             waiters: BTreeMap::new(),
-            inflight_locks: InFlightJobLocks::default(),
+            inflight_locks: ProposedJobLockReservations::default(),
             stamped_us: now_us,
             since_snapshot: 0,
             fetched: None,
@@ -335,7 +335,7 @@ impl Process {
     /// Queues a leader's snapshot, which the replica accepted, for the log writer.
     fn prepare_install(
         &mut self,
-        mark: LogPosition,
+        mark: RaftLogPosition,
         membership: Membership,
         manifest: &[u8],
         round: &mut RoundOutput,
@@ -527,7 +527,7 @@ impl Process {
         if self.identity.plant == Some(InjectedBug::ForgetAppliedIndex) {
             state.applied -= 3;
         }
-        let mark = LogPosition { index: state.applied, term: state.term };
+        let mark = RaftLogPosition { index: state.applied, term: state.term };
         if self.offered.as_ref().is_some_and(|(newest, _)| newest.index >= mark.index) {
             // A leader's snapshot was installed meanwhile.
             return Ok(());
@@ -553,7 +553,7 @@ impl Process {
     /// Records the members' durable history ranges, by raft id, and compacts the log if possible.
     pub(super) fn update_durable_ranges(
         &mut self,
-        held: BTreeMap<u64, DurableHistoryRange>,
+        held: BTreeMap<u64, DurableJobHistoryRange>,
     ) -> Result<(), Halt> {
         self.prefix.set_durable_history_ranges(held);
         self.compact()

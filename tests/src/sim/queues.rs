@@ -5,7 +5,7 @@ use super::injected_bugs::InjectedBug;
 use super::invariants::Violation;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
-use tiebeam_replica::{OutgoingRaftMessage, RaftRoleTermAndLeader};
+use tiebeam_replica::{OutgoingRaftMessage, RaftLeadershipState};
 
 /// The reason why a process stops.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(super) struct RoundOutput {
     /// Groups that an injected bug reports as durable before they are written.
     pub(super) believed: Vec<u64>,
     pub(super) halted: Option<Stopped>,
-    pub(super) role: Option<RaftRoleTermAndLeader>,
+    pub(super) role: Option<RaftLeadershipState>,
     /// A member needs a snapshot and there is none that would do.
     pub(super) wants_snapshot: bool,
     /// A member has not been sent the current commit index.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    Body, CommandRunIntent, JobReadsWritesAndOutput, MemoizedJobValueProposal,
+    Body, JobFunctionResult, MemoizedJobValueProposal, NodeCommandIntentProposal,
 };
 use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
@@ -25,16 +25,16 @@ use tiebeam_executor::node_command_next_step::{
     self, CommandGiveUpReason, CommandProposalRetryDecision,
 };
 use tiebeam_executor::scheduler::{
-    NextSchedulerWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
+    JobSchedulerAction, JobSchedulerInput, NextSchedulerWakeup, POLL_INTERVAL_US, Scheduler,
 };
-use tiebeam_jobs::CommandRequest;
+use tiebeam_jobs::JobOsCommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
 
 /// A node's scheduler and its pending actions.
 #[derive(Default)]
 pub(super) struct SchedulerDriver {
     scheduler: Option<Scheduler<InjectedFaults>>,
-    acts: VecDeque<SchedulerAction>,
+    acts: VecDeque<JobSchedulerAction>,
     /// A proposal of the scheduler is in flight.
     busy: bool,
     /// Something became due meanwhile.
@@ -48,7 +48,7 @@ pub(super) struct RunningJob {
     /// The function is suspended until a command makes progress.
     stands: bool,
     /// The proposed final plan, and the time at which the job ended.
-    end: Option<(JobReadsWritesAndOutput, Time)>,
+    end: Option<(JobFunctionResult, Time)>,
     /// The final proposal is in flight.
     proposes: bool,
     /// Commands whose intent is on its way.
@@ -84,7 +84,7 @@ impl Simulation {
         let heard = self.member_view(at);
         let MonotonicAndClusterTime { now_us, clock_us } = self.read_clocks(at, &applied_state);
         let own = self.machines[at].identity.node;
-        let input = SchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
+        let input = JobSchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
         let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
@@ -101,11 +101,11 @@ impl Simulation {
     /// Carries out what the scheduler wants, up to the next proposal.
     fn run_scheduler_actions(&mut self, at: usize) {
         while let Some(act) = self.machines[at].pipeline.conducting.acts.pop_front() {
-            if let SchedulerAction::Run(job) = act {
+            if let JobSchedulerAction::Run(job) = act {
                 self.start_job(at, job);
                 continue;
             }
-            if let SchedulerAction::MarkCommitted { status: parted, .. } = &act {
+            if let JobSchedulerAction::MarkCommitted { status: parted, .. } = &act {
                 self.counts.pending += parted.pending.len() as u64;
             }
             if let Some(body) = act.proposal_body(self.wall_clock(at)) {
@@ -240,7 +240,7 @@ impl Simulation {
         &mut self,
         at: usize,
         sequence: u64,
-        (plan, finished): (JobReadsWritesAndOutput, Time),
+        (plan, finished): (JobFunctionResult, Time),
     ) {
         let machine = &mut self.machines[at];
         let leadership = machine.process.as_ref().map(Process::leadership).unwrap_or_default();
@@ -257,7 +257,7 @@ impl Simulation {
 
     fn plan_job(&self, at: usize, sequence: u64, given_up: bool) -> PlanOutcome {
         let ended = |revision, why: &str| {
-            PlanOutcome::Ended(Box::new(JobReadsWritesAndOutput::unsuccessful(
+            PlanOutcome::Ended(Box::new(JobFunctionResult::unsuccessful(
                 revision,
                 Outcome::Indeterminate,
                 why,
@@ -311,7 +311,7 @@ impl Simulation {
         let Some(running) = self.machines[at].pipeline.running.get_mut(&sequence) else { return };
         running.stands = true;
         wanted.retain(|wanted| {
-            let (RequiredEntry::Intent(CommandRequest { key, .. })
+            let (RequiredEntry::Intent(JobOsCommandRequest { key, .. })
             | RequiredEntry::Absence(key, _)) = wanted;
             running.intending.insert(key.clone())
         });
@@ -335,9 +335,9 @@ impl Simulation {
         self.drive_replica(at);
     }
 
-    fn propose_intent(&mut self, at: usize, job: u64, request: &CommandRequest) {
+    fn propose_intent(&mut self, at: usize, job: u64, request: &JobOsCommandRequest) {
         let plain = serde_json::to_value(request).unwrap_or_default();
-        let intent = CommandRunIntent {
+        let intent = NodeCommandIntentProposal {
             terms: Default::default(),
             job,
             key: request.key.clone(),

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{
-    CommandExitDetails, CommandOutcomeKind, CommandResultAndOutput, NodeCommandProcessState,
+    CommandExitDetails, CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
 };
-use tiebeam_jobs::CommandRequest;
+use tiebeam_jobs::JobOsCommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::io_traits::{Disk, DiskError, RaftFileOpenMode};
 
@@ -267,18 +267,18 @@ impl Simulation {
 }
 
 /// Converts a journal's end line to the reported result. Simulated programs have no output.
-fn command_end(end: &CommandExitDetails) -> CommandResultAndOutput {
-    CommandResultAndOutput {
+fn command_end(end: &CommandExitDetails) -> NodeCommandResult {
+    NodeCommandResult {
         status: end.status,
         evidence: end.evidence.clone(),
-        ..CommandResultAndOutput::without_run_details(end.result, String::new())
+        ..NodeCommandResult::without_run_details(end.result, String::new())
     }
 }
 
 /// The run time of a program: its argument, in milliseconds.
 fn duration_of(command: &JobNodeCommand) -> Option<u64> {
     let opened = world::open(&command.spec)?;
-    let request: CommandRequest = serde_json::from_slice(&opened).ok()?;
+    let request: JobOsCommandRequest = serde_json::from_slice(&opened).ok()?;
     let ms: u64 = request.argv.get(1)?.parse().ok()?;
     Some((1_000 * ms).min(1_000_000 * request.timeout_s))
 }

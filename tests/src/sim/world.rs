@@ -11,16 +11,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
+use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
 use tiebeam_executor::node_command_next_step::{
-    self, CommandGiveUpReason, CommandNodeLiveness, NextJobNodeCommandStep,
+    self, CommandGiveUpReason, CommandNodeLiveness, NodeCommandDispatchStep,
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{
-    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock,
+    ClusterAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs, JobClock,
 };
-use tiebeam_jobs::environment_traits::{CommandRequest, DerivedSecretHashAndNonce, SealedSecret};
+use tiebeam_jobs::environment_traits::{
+    DerivedSecretHashAndNonce, JobOsCommandRequest, SealedSecret,
+};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -32,7 +34,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The result of running a job function once.
 pub(super) enum PlanOutcome {
     /// It ended.
-    Ended(Box<JobReadsWritesAndOutput>),
+    Ended(Box<JobFunctionResult>),
     /// It waits for commands, and needs these in the log.
     Waits(Vec<RequiredEntry>),
 }
@@ -40,7 +42,7 @@ pub(super) enum PlanOutcome {
 /// An entry that a job function needs in the log before it can continue.
 pub(super) enum RequiredEntry {
     /// The intent of a command.
-    Intent(CommandRequest),
+    Intent(JobOsCommandRequest),
     /// A record that a command's node stayed offline: the command's key and the key to record
     /// under.
     Absence(String, String),
@@ -65,7 +67,7 @@ pub(super) struct LiveJobContext {
 
 impl LiveJobContext {
     /// The online status of a command's node.
-    fn presence(&self, request: &CommandRequest) -> CommandNodeLiveness {
+    fn presence(&self, request: &JobOsCommandRequest) -> CommandNodeLiveness {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
@@ -119,7 +121,7 @@ pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> P
 }
 
 /// Digest of a command's arguments.
-pub(super) fn digest_of(request: &CommandRequest) -> String {
+pub(super) fn digest_of(request: &JobOsCommandRequest) -> String {
     let plain = serde_json::to_value(request).unwrap_or_default();
     canonical::hex(&canonical::digest(&plain))
 }
@@ -166,17 +168,17 @@ impl stub::StubJobEnvironment for SimWorld {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccess {
+    fn history(&self) -> &dyn HistoryAccessForJobs {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccess {
+    fn cluster(&self) -> &dyn ClusterAccessForJobs {
         self
     }
 
     fn run_command(
         &self,
-        mut request: CommandRequest,
+        mut request: JobOsCommandRequest,
     ) -> BoxFuture<Result<CommandRecord, JobError>> {
         request.timeout_s += u64::from(self.upgraded);
         let Some(live) = &self.live else {
@@ -201,16 +203,16 @@ impl stub::StubJobEnvironment for SimWorld {
             live.given_up,
             node,
         ) {
-            NextJobNodeCommandStep::Ended(record) => Box::pin(async { Ok(*record) }),
-            NextJobNodeCommandStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
-            NextJobNodeCommandStep::Await | NextJobNodeCommandStep::AwaitNode => {
+            NodeCommandDispatchStep::Ended(record) => Box::pin(async { Ok(*record) }),
+            NodeCommandDispatchStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
+            NodeCommandDispatchStep::Await | NodeCommandDispatchStep::AwaitNode => {
                 Box::pin(std::future::pending())
             }
-            NextJobNodeCommandStep::GiveUpNode(key) => {
+            NodeCommandDispatchStep::GiveUpNode(key) => {
                 wants(RequiredEntry::Absence(request.key.clone(), key));
                 Box::pin(std::future::pending())
             }
-            NextJobNodeCommandStep::ProposeIntent => {
+            NodeCommandDispatchStep::ProposeIntent => {
                 wants(RequiredEntry::Intent(request));
                 Box::pin(std::future::pending())
             }

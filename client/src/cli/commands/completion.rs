@@ -29,11 +29,11 @@ const RETRY_SECS: u64 = 1;
 pub struct CompletionScriptCommand {
     /// bash, zsh or fish
     #[arg(value_name = "SHELL", value_enum)]
-    shell: ShellName,
+    shell: CompletionShell,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum ShellName {
+enum CompletionShell {
     Bash,
     Zsh,
     Fish,
@@ -42,9 +42,9 @@ enum ShellName {
 impl RunnableSubcommand for CompletionScriptCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.print(&match self.shell {
-            ShellName::Bash => completion_script(Shell::Bash),
-            ShellName::Zsh => completion_script(Shell::Zsh),
-            ShellName::Fish => completion_script(Shell::Fish),
+            CompletionShell::Bash => completion_script(Shell::Bash),
+            CompletionShell::Zsh => completion_script(Shell::Zsh),
+            CompletionShell::Fish => completion_script(Shell::Fish),
         })?;
         Ok(CliExitStatus::Ok)
     }
@@ -149,13 +149,13 @@ complete -c confd_client -f -a "(__fish_tiebeam_words)"
 /// Called by the completion script. Prints the possible completions of the last word.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "__complete", hide = true)]
-pub struct CompleteWordsCommand {
+pub struct ShellCompletionCandidatesCommand {
     /// The words so far; the last one is being typed
     #[arg(value_name = "WORD", allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-impl RunnableSubcommand for CompleteWordsCommand {
+impl RunnableSubcommand for ShellCompletionCandidatesCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
         let Some(words) = strip_option_words(rejoin_colons(&self.words)) else {

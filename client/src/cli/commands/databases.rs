@@ -38,19 +38,19 @@ struct DatabaseInfoOutput {
     failover_ready: bool,
     problems: Vec<String>,
     last_backup: Option<String>,
-    instances: Vec<DatabaseInstanceRoleAndLag>,
-    config: DatabaseActiveNodesAndVacancies,
+    instances: Vec<DatabaseInstanceStatusOutput>,
+    config: DatabaseNodePlacementOutput,
 }
 
 #[derive(Deserialize)]
-struct DatabaseInstanceRoleAndLag {
+struct DatabaseInstanceStatusOutput {
     role: String,
     lag_bytes: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct DatabaseActiveNodesAndVacancies {
+struct DatabaseNodePlacementOutput {
     active: Vec<u32>,
     vacancies: usize,
 }

@@ -8,7 +8,7 @@ use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use crate::cli::session::connection_target::{
-    self, ClientConfigFile, ClientEnvAndConfigFile, ClusterConnectionTarget,
+    self, ClientConfigFile, ClientConnectionSettingSources, ClusterConnectionTarget,
 };
 use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
@@ -50,7 +50,7 @@ impl RunnableSubcommand for LoginCommand {
         options.user = self.name.or(options.user);
         let mut target = connection_target::resolve_target(
             &options,
-            &ClientEnvAndConfigFile::from_process(&options)?,
+            &ClientConnectionSettingSources::from_process(&options)?,
         )?;
         let user = target
             .user
@@ -93,7 +93,7 @@ impl RunnableSubcommand for LogoutCommand {
         let mut options =
             GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut environment = ClientEnvAndConfigFile::from_process(&options)?;
+        let mut environment = ClientConnectionSettingSources::from_process(&options)?;
         environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
         let mut target = connection_target::resolve_target(&options, &environment)?;
         target.certificate = certificate.or(target.certificate);

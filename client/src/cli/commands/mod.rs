@@ -13,12 +13,12 @@ pub mod exec_and_start_args;
 pub mod follow;
 pub mod help;
 pub mod history;
-pub mod job_file;
 pub mod list_available_jobs;
 pub mod login;
 pub mod man_pages;
 pub mod plan_and_apply;
 pub mod plugin;
+pub mod print_job_file;
 pub mod result;
 pub mod result_printer;
 pub mod show;
@@ -61,18 +61,18 @@ fn parse_and_run<C: RunnableSubcommand>(
 pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
-    subcommand_entry::<wait::WaitCommand>(),
+    subcommand_entry::<wait::WaitForJobCommand>(),
     subcommand_entry::<result::JobResultCommand>(),
     subcommand_entry::<follow::FollowCommand>(),
     subcommand_entry::<cancel::CancelJobCommand>(),
-    subcommand_entry::<plan_and_apply::PlanCommand>(),
+    subcommand_entry::<plan_and_apply::PlanJobCommand>(),
     subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
     subcommand_entry::<confirm_and_revert::ConfirmPendingChangeCommand>(),
     subcommand_entry::<confirm_and_revert::RevertUnconfirmedChangeCommand>(),
     subcommand_entry::<history::ListJobHistoryCommand>(),
     subcommand_entry::<what_happened::WhatHappenedCommand>(),
     subcommand_entry::<show::ShowJobCommand>(),
-    subcommand_entry::<job_file::PrintJobFileCommand>(),
+    subcommand_entry::<print_job_file::PrintJobFileCommand>(),
     subcommand_entry::<list_available_jobs::ListJobDeclarationsCommand>(),
     subcommand_entry::<help::HelpCommand>(),
     subcommand_entry::<config::ConfigCommand>(),
@@ -80,7 +80,7 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<databases::DatabasesCommand>(),
     subcommand_entry::<bucket::BucketCommand>(),
     subcommand_entry::<plugin::PluginCommand>(),
-    subcommand_entry::<template::TemplateCommand>(),
+    subcommand_entry::<template::ConfigFileTemplateCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<web_console::OpenWebConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
@@ -88,7 +88,7 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<whoami::WhoamiCommand>(),
     subcommand_entry::<verify::VerifyJobFilesCommand>(),
     subcommand_entry::<completion::CompletionScriptCommand>(),
-    subcommand_entry::<completion::CompleteWordsCommand>(),
+    subcommand_entry::<completion::ShellCompletionCandidatesCommand>(),
     subcommand_entry::<man_pages::ManPagesCommand>(),
 ];
 

@@ -19,12 +19,12 @@ use std::time::Duration;
 ///   tiebeam apply 11.57
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "plan", verbatim_doc_comment)]
-pub struct PlanCommand {
+pub struct PlanJobCommand {
     #[command(flatten)]
     invocation: JobInvocationArgs,
 }
 
-impl RunnableSubcommand for PlanCommand {
+impl RunnableSubcommand for PlanJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let invocation = JobInvocationArgs { dry_run: true, ..self.invocation };
         let result = run_and_wait(&invocation, session)?;

@@ -23,13 +23,13 @@ const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/verify"];
 /// template_remove.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "template", verbatim_doc_comment)]
-pub struct TemplateCommand {
+pub struct ConfigFileTemplateCommand {
     #[command(subcommand)]
-    below: TemplateSubcommand,
+    below: ConfigFileTemplateSubcommand,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
-enum TemplateSubcommand {
+enum ConfigFileTemplateSubcommand {
     /// Create or replace a template, and print the diff
     Set {
         /// YAML with the parameters of template_set; in `files`, `source: FILE` may replace `text`
@@ -78,9 +78,9 @@ fn read_template(path: &Path) -> Result<Value, CliError> {
     Ok(params)
 }
 
-impl RunnableSubcommand for TemplateCommand {
+impl RunnableSubcommand for ConfigFileTemplateCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let TemplateSubcommand::Set { file, reason, confirm_within } = self.below;
+        let ConfigFileTemplateSubcommand::Set { file, reason, confirm_within } = self.below;
         let options = StartOptions { reason, confirm_within, ..StartOptions::default() };
         let result = run_job(session, "template_set", read_template(&file)?, &options)?;
         session.print_result(&render_change_diff(&result, &session.screen))?;

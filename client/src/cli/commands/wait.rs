@@ -14,7 +14,7 @@ use std::time::Duration;
 /// timeout expires first, prints `false` and exits 5.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "wait", verbatim_doc_comment)]
-pub struct WaitCommand {
+pub struct WaitForJobCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
@@ -23,7 +23,7 @@ pub struct WaitCommand {
     timeout: Option<u64>,
 }
 
-impl RunnableSubcommand for WaitCommand {
+impl RunnableSubcommand for WaitForJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let done = session.client()?.wait(&self.job, self.timeout.map(Duration::from_secs))?;
         session.print(&render_finished_flag(done, &session.screen))?;

@@ -2,7 +2,7 @@
 //! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
-//! from [`ClientEnvAndConfigFile`]. The login in the file is bound to the file's addresses and CA,
+//! from [`ClientConnectionSettingSources`]. The login in the file is bound to the file's addresses and CA,
 //! and is never sent to another cluster.
 
 use crate::cli::args::global_options::GlobalCliOptions;
@@ -53,7 +53,7 @@ pub struct ClientConfigFile {
 
 /// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
-pub struct ClientEnvAndConfigFile {
+pub struct ClientConnectionSettingSources {
     /// The `TIEBEAM_*` environment variables, keyed by their names without that prefix, such as
     /// `URL`.
     pub variables: BTreeMap<String, String>,
@@ -95,12 +95,14 @@ pub struct ClusterConnectionTarget {
     pub login_cluster: Option<String>,
 }
 
-impl ClientEnvAndConfigFile {
+impl ClientConnectionSettingSources {
     /// Reads the inputs of this process: its variables, the client file and the local socket.
     ///
     /// # Errors
     /// The client file or a variable cannot be read.
-    pub fn from_process(options: &GlobalCliOptions) -> Result<ClientEnvAndConfigFile, CliError> {
+    pub fn from_process(
+        options: &GlobalCliOptions,
+    ) -> Result<ClientConnectionSettingSources, CliError> {
         let mut variables = read_tiebeam_env_vars()?;
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
@@ -135,7 +137,7 @@ impl ClientEnvAndConfigFile {
         if options.socket.is_none() && !other_ca {
             file.add_host_aliases(&urls_from_flag_or_env(options, &variables));
         }
-        Ok(ClientEnvAndConfigFile { variables, file, other_ca, socket })
+        Ok(ClientConnectionSettingSources { variables, file, other_ca, socket })
     }
 }
 
@@ -270,7 +272,7 @@ fn read_client_file(path: &Path) -> Result<ClientConfigFile, CliError> {
 /// No source names an address.
 pub fn resolve_target(
     options: &GlobalCliOptions,
-    env: &ClientEnvAndConfigFile,
+    env: &ClientConnectionSettingSources,
 ) -> Result<ClusterConnectionTarget, CliError> {
     let variable = |key: &str| env.variables.get(key).cloned();
     let path = |key: &str| variable(key).map(PathBuf::from);
@@ -388,8 +390,8 @@ pub fn client_file_path(options: &GlobalCliOptions) -> Result<Option<PathBuf>, C
 mod tests {
     use super::*;
 
-    fn environment() -> ClientEnvAndConfigFile {
-        ClientEnvAndConfigFile {
+    fn environment() -> ClientConnectionSettingSources {
+        ClientConnectionSettingSources {
             variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
@@ -415,7 +417,7 @@ mod tests {
         let alice = GlobalCliOptions { user: Some("alice".into()), ..GlobalCliOptions::default() };
         let by_certificate =
             GlobalCliOptions { cert: Some("c".into()), ..GlobalCliOptions::default() };
-        let filed = ClientEnvAndConfigFile {
+        let filed = ClientConnectionSettingSources {
             variables: [("URL".into(), "n3".into())].into(),
             ..environment()
         };
@@ -427,9 +429,9 @@ mod tests {
                 "that is not theirs"
             );
         }
-        let mut bare = ClientEnvAndConfigFile {
+        let mut bare = ClientConnectionSettingSources {
             socket: Some(DEFAULT_SOCKET.into()),
-            ..ClientEnvAndConfigFile::default()
+            ..ClientConnectionSettingSources::default()
         };
         assert_eq!(
             resolve_target(&GlobalCliOptions::default(), &bare).unwrap().socket,
@@ -448,7 +450,11 @@ mod tests {
         let key = Some("/file/key".into());
         let members = vec!["10.0.0.4:20003".into()];
         let file = ClientConfigFile { members, cert, key, ..environment().file };
-        let env = ClientEnvAndConfigFile { file, other_ca, ..ClientEnvAndConfigFile::default() };
+        let env = ClientConnectionSettingSources {
+            file,
+            other_ca,
+            ..ClientConnectionSettingSources::default()
+        };
         let user = user.map(str::to_owned);
         resolve_target(
             &GlobalCliOptions { url: vec![url.into()], user, ..GlobalCliOptions::default() },
@@ -475,7 +481,8 @@ mod tests {
     fn login_falls_back_to_other_nodes() {
         let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
         let file = ClientConfigFile { members: members.into(), ..environment().file };
-        let env = ClientEnvAndConfigFile { file, ..ClientEnvAndConfigFile::default() };
+        let env =
+            ClientConnectionSettingSources { file, ..ClientConnectionSettingSources::default() };
         let found = resolve_target(&GlobalCliOptions::default(), &env).unwrap();
         assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
         assert!(found.token_file.is_some());

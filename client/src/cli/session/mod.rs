@@ -40,7 +40,7 @@ impl CliSession {
     pub fn client(&mut self) -> Result<blocking::Client, CliError> {
         if self.client.is_none() {
             let environment =
-                connection_target::ClientEnvAndConfigFile::from_process(&self.options)?;
+                connection_target::ClientConnectionSettingSources::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
             // A unix socket has no login, so the hint about the stored login does not apply.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());

@@ -8,14 +8,14 @@
 //! the gap to the first one after it, so that old revisions stay readable.
 
 use super::ApplyContext;
+use crate::access_permits::Permit;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode, Hash, sealed_secret_digest};
-use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
-    FinishJobProposal, JobReadsWritesAndOutput, JobSubmission, MarkJobsCommittedProposal,
+    FinishJobProposal, JobFunctionResult, JobSubmission, MarkJobsCommittedProposal,
     RaftProposalHeader, SkippedRaftEntryPlaceholder,
 };
 use crate::replicated_state::{Member, State, UserPasswordCredential};
@@ -245,8 +245,7 @@ impl State {
         }
         for job in self.running.clone() {
             let why = "it ran when the backup was made that was restored now";
-            let plan =
-                JobReadsWritesAndOutput::unsuccessful(self.revision, Outcome::Indeterminate, why);
+            let plan = JobFunctionResult::unsuccessful(self.revision, Outcome::Indeterminate, why);
             self.apply_job_finish(
                 entry,
                 &FinishJobProposal { job, plan, executed: None, finished: time },
@@ -445,10 +444,10 @@ mod tests {
             Body::Schedule(StartWaitingJobProposal { job: 1, time: Time(5) }),
         );
         let value = json!(5);
-        let plan = JobReadsWritesAndOutput {
+        let plan = JobFunctionResult {
             error: None,
             writes: vec![PlannedStateWrite::Set { path: "app/n".into(), value }],
-            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
         };
         let run = crate::raft_proposal::SingleEntryJobProposal {
             submission: call,

@@ -1,20 +1,20 @@
 //! Applies the configuration change that a job has planned. The job's reads are checked for
 //! staleness, and its writes become the next config revision.
 
+use crate::access_permits::IssuedAccessPermits;
 use crate::api_tokens::{ApiToken, ApiTokens};
 use crate::bucket_files::{self, BucketFileChange};
 use crate::clock_and_edit_notices::NodeClockSkewStatus;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
-use crate::device_permit::IssuedAccessPermits;
 use crate::feature_level;
 use crate::live_job::parse_job_id;
 use crate::membership::JoinToken;
 use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
 use crate::tree_diff;
-use crate::user_name_reuse::CreatedAndDeletedUsers;
+use crate::user_name_reuse::UserAccountDiff;
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) struct StagedStateChanges {
     pub clocks: OrdMap<u32, NodeClockSkewStatus>,
     pub permits: IssuedAccessPermits,
     pub api_tokens: ApiTokens,
-    pub accounts: CreatedAndDeletedUsers,
+    pub accounts: UserAccountDiff,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
     pub file_change: Option<BucketFileChange>,
@@ -88,7 +88,7 @@ impl State {
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
             api_tokens: self.api_tokens.clone(),
-            accounts: CreatedAndDeletedUsers::default(),
+            accounts: UserAccountDiff::default(),
             resolved: None,
             file_change: None,
         }
@@ -302,7 +302,7 @@ fn purge_deleted_accounts(before: &ConfigTree, pending: &mut StagedStateChanges)
     if !pending.changes.iter().any(touches_users) {
         return;
     }
-    pending.accounts = CreatedAndDeletedUsers::from_config_diff(before, &pending.config);
+    pending.accounts = UserAccountDiff::from_config_diff(before, &pending.config);
     for user in &pending.accounts.ended {
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();

@@ -5,7 +5,7 @@ use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::device_action::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
 use crate::live_job::Job;
-use crate::raft_proposal::{ExpireDeviceRequestProposal, MidJobLockProposal};
+use crate::raft_proposal::{AcquireJobLockProposal, ExpireDeviceRequestProposal};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
@@ -55,7 +55,7 @@ impl State {
 
     pub(super) fn apply_acquire_lock(
         &mut self,
-        MidJobLockProposal { job, lock }: &MidJobLockProposal,
+        AcquireJobLockProposal { job, lock }: &AcquireJobLockProposal,
     ) -> ApplyResult {
         let wanted = std::slice::from_ref(lock);
         if !self.locks_held.conflicts_with_any(wanted)
@@ -111,13 +111,13 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access_permits::Permit;
     use crate::device_action::{
-        self, ActionOnDevice, DeviceCommandStopAndPermitFlags, JobPermitScope,
+        self, ActionOnDevice, DeviceCommandExecutionFlags, PermitsCoveringJob,
     };
-    use crate::device_permit::Permit;
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
     use crate::raft_proposal::{
-        Body, CommandRunIntent, FinishJobProposal, JobReadsWritesAndOutput, JobSubmission,
+        Body, FinishJobProposal, JobFunctionResult, JobSubmission, NodeCommandIntentProposal,
         RequiredJobRights, StartWaitingJobProposal,
     };
 
@@ -133,7 +133,7 @@ mod tests {
     fn start_act(state: &mut State, device: &str, restarts: bool) -> u64 {
         let aim =
             Some(ActionOnDevice { device: device.into(), restarts, ..ActionOnDevice::default() });
-        let scope = Some(Box::new(JobPermitScope { permits: vec![1], aim, paid: None }));
+        let scope = Some(Box::new(PermitsCoveringJob { permits: vec![1], aim, paid: None }));
         let needs = Arc::new(RequiredJobRights { scope, ..RequiredJobRights::default() });
         let call = JobSubmission {
             needs,
@@ -148,20 +148,20 @@ mod tests {
 
     fn try_send_intent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::command_intent_entry(node) else { unreachable!() };
-        let terms =
-            DeviceCommandStopAndPermitFlags { expires: true, counts: true, restores: false };
+        let terms = DeviceCommandExecutionFlags { expires: true, counts: true, restores: false };
         matches!(
-            apply_next_entry(state, Body::Intent(CommandRunIntent { job, terms, ..usual })).0,
+            apply_next_entry(
+                state,
+                Body::Intent(NodeCommandIntentProposal { job, terms, ..usual })
+            )
+            .0,
             ApplyResult::Done
         )
     }
 
     fn fail(state: &mut State, job: u64) {
-        let plan = JobReadsWritesAndOutput::unsuccessful(
-            state.revision,
-            Outcome::Failed,
-            "no rung worked",
-        );
+        let plan =
+            JobFunctionResult::unsuccessful(state.revision, Outcome::Failed, "no rung worked");
         apply_next_entry(
             state,
             Body::Finish(Box::new(FinishJobProposal {

@@ -5,7 +5,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody};
-use crate::raft_proposal::{ClusterKeyRotationStep, RaiseFeatureLevel};
+use crate::raft_proposal::{ClusterKeyRotationStep, RaiseFeatureLevelProposal};
 use crate::replicated_state::State;
 
 impl State {
@@ -13,7 +13,7 @@ impl State {
     pub(super) fn apply_raise_feature_level(
         &mut self,
         entry: &mut ApplyContext,
-        raise: &RaiseFeatureLevel,
+        raise: &RaiseFeatureLevelProposal,
     ) -> ApplyResult {
         if self.next_common_feature_level().is_some_and(|possible| raise.level <= possible)
             && raise.level > self.feature_level
@@ -71,7 +71,7 @@ impl State {
 mod tests {
     use crate::fixture::{apply_next_entry, single_node_state};
     use crate::membership::{AutomaticMemberStatusChange, MemberChange};
-    use crate::raft_proposal::{Body, ClusterKeyRotationStep, RaiseFeatureLevel};
+    use crate::raft_proposal::{Body, ClusterKeyRotationStep, RaiseFeatureLevelProposal};
     use crate::replicated_state::{Member, State};
 
     fn with_member(node: u32) -> (State, u64) {
@@ -91,7 +91,7 @@ mod tests {
         let next = before + 1;
         let supports =
             |raft_id, level| Body::Member(AutomaticMemberStatusChange::Supports { raft_id, level });
-        let raise = |level| Body::Raise(RaiseFeatureLevel { level });
+        let raise = |level| Body::Raise(RaiseFeatureLevelProposal { level });
         apply_next_entry(&mut state, supports(own, next));
         assert_eq!(
             (state.next_common_feature_level(), state.member_feature_level(other)),

@@ -7,7 +7,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::config_tree::RedactedConfigNode;
+use crate::config_tree::RedactingConfigSerializer;
 use crate::raft_proposal::TruncateHistoryProposal;
 use crate::replicated_state::State;
 use tiebeam_proto::chain;
@@ -61,7 +61,7 @@ impl State {
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();
         let root = chain::to_text(&tree.hash());
-        let tree = FullTree { revision, root, config: RedactedConfigNode(tree.root()) };
+        let tree = FullTree { revision, root, config: RedactingConfigSerializer(tree.root()) };
         self.archive_record(entry, &TreeRecord { format: FORMAT, tree, time }, None);
         self.release_base_config(revision);
     }
@@ -73,7 +73,7 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture::{self, single_node_state};
     use crate::raft_proposal::{
-        Body, JobReadsWritesAndOutput, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
+        Body, JobFunctionResult, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
         RaftProposalHeader, SingleEntryJobProposal,
     };
     use serde_json::{Value, json};
@@ -89,8 +89,8 @@ mod tests {
         let submission = fixture::config_set_submission(state);
         let value = json!(state.revision + 1);
         let write = PlannedStateWrite::Set { path: "app/n".into(), value };
-        let ended = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = JobReadsWritesAndOutput { error: None, writes: vec![write], ..ended };
+        let ended = JobFunctionResult::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobFunctionResult { error: None, writes: vec![write], ..ended };
         Body::RunOnce(Box::new(SingleEntryJobProposal {
             submission,
             plan,

@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::Job;
-use crate::raft_proposal::{FinishJobProposal, JobReadsWritesAndOutput, MarkJobsCommittedProposal};
+use crate::raft_proposal::{FinishJobProposal, JobFunctionResult, MarkJobsCommittedProposal};
 use crate::replicated_state::{InDoubtCommandLocks, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl State {
             Ok(pending) => (finish.plan.clone(), pending),
             Err(why) => {
                 let base = finish.plan.base_revision;
-                (JobReadsWritesAndOutput::unsuccessful(base, Outcome::Declined, why), None)
+                (JobFunctionResult::unsuccessful(base, Outcome::Declined, why), None)
             }
         };
         let mut job = self.take_running_job(finish.job);
@@ -72,7 +72,7 @@ impl State {
     /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
     /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
     /// Any outcome other than ok becomes indeterminate while a command's result is unknown.
-    fn correct_job_outcome(&self, job: &Job, plan: &mut JobReadsWritesAndOutput) {
+    fn correct_job_outcome(&self, job: &Job, plan: &mut JobFunctionResult) {
         if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
             let late = job.has_cancelled_command() || self.clock_us >= job.deadline_us;
             let why = plan.error.take().unwrap_or_default();

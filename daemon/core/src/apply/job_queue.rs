@@ -2,11 +2,11 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::deferred_jobs::EnqueueDeferredJob;
+use crate::deferred_jobs::EnqueueDeferredJobProposal;
 use crate::live_job::Job;
 use crate::raft_proposal::{CancelJobProposal, JobSubmission, StartWaitingJobProposal};
 use crate::replicated_state::State;
-use crate::schedules::ScheduledRun;
+use crate::schedules::CronRunTrigger;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
 use tiebeam_proto::time::Time;
@@ -48,7 +48,10 @@ impl State {
         }
         if let Some(run) = run {
             let late_us = u64::try_from(submission.submitted.0 - run.due.0).unwrap_or(0);
-            self.apply_enqueue_deferred(entry, &EnqueueDeferredJob { job: self.last_job, late_us });
+            self.apply_enqueue_deferred(
+                entry,
+                &EnqueueDeferredJobProposal { job: self.last_job, late_us },
+            );
         }
         ApplyResult::Job { id, record: None }
     }
@@ -58,7 +61,7 @@ impl State {
     /// them. Without this check, a password change by the owner would make the job end as declined.
     fn is_scheduled_submission_stale(
         &self,
-        run: &ScheduledRun,
+        run: &CronRunTrigger,
         submission: &JobSubmission,
     ) -> bool {
         !self.is_scheduled_run_current(run)
@@ -89,9 +92,9 @@ impl State {
     pub(super) fn apply_enqueue_deferred(
         &mut self,
         entry: &mut ApplyContext,
-        enqueue: &EnqueueDeferredJob,
+        enqueue: &EnqueueDeferredJobProposal,
     ) -> ApplyResult {
-        let (EnqueueDeferredJob { job, late_us }, time) = (*enqueue, entry.header.wall);
+        let (EnqueueDeferredJobProposal { job, late_us }, time) = (*enqueue, entry.header.wall);
         if !self.deferred.contains(&job) {
             return ApplyResult::Done;
         }

@@ -137,7 +137,7 @@ mod tests {
     };
     use crate::path_lock::JobPathLock;
     use crate::raft_proposal::{
-        CommandEnded, FinishJobProposal, JobReadsWritesAndOutput, RaftProposalHeader,
+        CommandEnded, FinishJobProposal, JobFunctionResult, RaftProposalHeader,
         StartWaitingJobProposal,
     };
     use tiebeam_proto::time::Time;
@@ -239,11 +239,8 @@ mod tests {
         };
         apply_next_entry(&mut state, ended("indeterminate"));
         assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
-        let plan = JobReadsWritesAndOutput::unsuccessful(
-            state.revision,
-            Outcome::Indeterminate,
-            "nobody knows",
-        );
+        let plan =
+            JobFunctionResult::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         let next = state.next_raft_id(12);

@@ -4,20 +4,20 @@
 //! panics on an impossible state, because that means a bug or corruption, and a node that continued
 //! would diverge. There is one file per kind of entry.
 
-mod audit_and_logins;
-mod audit_trail;
+mod authentication_entries;
 mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
 mod database_failover_step;
 mod device_action;
 mod feature_level_and_cluster_key;
+mod history_audit_metadata;
 pub mod history_truncation;
 mod job_completion;
 mod job_queue;
 mod membership_change;
+mod node_audit_events;
 mod node_command;
-mod observed_events;
 mod plan_and_confirm_checks;
 pub mod read_job_retention;
 mod single_entry_job;

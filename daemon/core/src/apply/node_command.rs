@@ -5,7 +5,7 @@ use super::ApplyContext;
 use super::job_completion::distinct_nodes_of_commands;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::{Job, JobNodeCommand};
-use crate::raft_proposal::{CommandEnded, CommandRunIntent, MemoizedJobValueProposal};
+use crate::raft_proposal::{CommandEnded, MemoizedJobValueProposal, NodeCommandIntentProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -25,7 +25,7 @@ impl State {
 
     /// Checks a command's intent entry, which is logged before the command starts. Returns the
     /// result for a duplicate or refused entry, or `None` if the entry creates a new command.
-    fn check_command_intent(&mut self, intent: &CommandRunIntent) -> Option<ApplyResult> {
+    fn check_command_intent(&mut self, intent: &NodeCommandIntentProposal) -> Option<ApplyResult> {
         let conflict = |text: &str| Some(refused_result(ErrorCode::Conflict, text));
         let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
         else {
@@ -48,7 +48,7 @@ impl State {
     pub(super) fn apply_command_intent(
         &mut self,
         entry: &mut ApplyContext,
-        intent: &CommandRunIntent,
+        intent: &NodeCommandIntentProposal,
     ) -> ApplyResult {
         if let Some(result) = self.check_command_intent(intent) {
             return result;
@@ -185,8 +185,7 @@ mod tests {
     };
     use crate::path_lock::JobPathLock;
     use crate::raft_proposal::{
-        Body, CancelJobProposal, FinishJobProposal, JobReadsWritesAndOutput,
-        StartWaitingJobProposal,
+        Body, CancelJobProposal, FinishJobProposal, JobFunctionResult, StartWaitingJobProposal,
     };
     use tiebeam_proto::Outcome;
     use tiebeam_proto::record::Archived;
@@ -213,12 +212,9 @@ mod tests {
     /// Builds a State with a job that holds `locks` and ended without its command's result.
     fn state_in_doubt(locks: Vec<JobPathLock>) -> State {
         let mut state = state_with_command(11, locks);
-        let plan = JobReadsWritesAndOutput::unsuccessful(
-            state.revision,
-            Outcome::Indeterminate,
-            "nobody knows",
-        );
-        let plan = JobReadsWritesAndOutput { open: vec!["run-n11".into()], ..plan };
+        let plan =
+            JobFunctionResult::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
+        let plan = JobFunctionResult { open: vec!["run-n11".into()], ..plan };
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         assert!(state.jobs.is_empty() && state.doubts.contains_key(&1));
@@ -235,7 +231,7 @@ mod tests {
                 apply_next_entry(&mut state, Body::Cancel(cancel));
             }
             end_command(&mut state, "cancelled");
-            let plan = JobReadsWritesAndOutput::unsuccessful(
+            let plan = JobFunctionResult::unsuccessful(
                 state.revision,
                 Outcome::Cancelled,
                 "run-n11: cancelled",
@@ -251,7 +247,7 @@ mod tests {
 
     /// Finishes job 1 with a plan that claims `outcome`. Returns the recorded outcome and error.
     fn finish_as(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
-        let plan = JobReadsWritesAndOutput::unsuccessful(
+        let plan = JobFunctionResult::unsuccessful(
             state.revision,
             outcome,
             "node 13: its job was cancelled",
@@ -305,7 +301,11 @@ mod tests {
         );
         let other = |state: &mut State| match command_intent_entry(12) {
             Body::Intent(other) => {
-                apply_next_entry(state, Body::Intent(CommandRunIntent { node: 11, ..other })).0
+                apply_next_entry(
+                    state,
+                    Body::Intent(NodeCommandIntentProposal { node: 11, ..other }),
+                )
+                .0
             }
             _ => panic!("an intent"),
         };
@@ -326,10 +326,10 @@ mod tests {
         let tried = state.stage_and_validate_writes(&[set]).expect("it may be set");
         state.commit_writes(&tried);
         let read = crate::raft_proposal::ConfigReadSetEntry { path: "app/a".into(), seen: None };
-        let plan = JobReadsWritesAndOutput {
+        let plan = JobFunctionResult {
             reads: vec![read],
             error: None,
-            ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+            ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
         };
         let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 1);
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 2);
         assert_eq!(state.bases.keys().copied().collect::<Vec<_>>(), [2], "the old one is let go");
         assert_eq!(state.bases[&2].1.hash(), state.config.hash());
-        let plan = JobReadsWritesAndOutput { reads: Vec::new(), ..finish.plan.clone() };
+        let plan = JobFunctionResult { reads: Vec::new(), ..finish.plan.clone() };
         apply_next_entry(&mut state, Body::Finish(Box::new(FinishJobProposal { plan, ..finish })));
         assert!(state.bases.is_empty() && state.jobs.is_empty());
     }
@@ -386,13 +386,13 @@ mod tests {
     #[test]
     fn indeterminate_finish_is_stale_after_last_result() {
         let finish = |open: &[&str]| {
-            let plan = JobReadsWritesAndOutput::unsuccessful(
+            let plan = JobFunctionResult::unsuccessful(
                 1,
                 Outcome::Indeterminate,
                 "a command's end is not known",
             );
             let open = open.iter().map(|key| (*key).to_owned()).collect();
-            let plan = JobReadsWritesAndOutput { open, ..plan };
+            let plan = JobFunctionResult { open, ..plan };
             Body::Finish(Box::new(FinishJobProposal {
                 job: 1,
                 plan,

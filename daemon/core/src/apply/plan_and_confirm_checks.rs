@@ -3,9 +3,9 @@
 
 use super::config_change::StagedStateChanges;
 use crate::live_job::Job;
-use crate::raft_proposal::{JobReadsWritesAndOutput, PlannedStateWrite};
+use crate::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use crate::replicated_state::State;
-use crate::saved_plans::PlanFingerprint;
+use crate::saved_plans::DryRunPlanFingerprint;
 use crate::unconfirmed_changes::{
     IRREVERSIBLE_KEY, USER_DELETION, find_irreversible_effect, no_unconfirmed_change_message,
 };
@@ -19,9 +19,9 @@ impl State {
     pub(super) fn failed_plan_if_change_rejected(
         &self,
         job: &Job,
-        plan: &JobReadsWritesAndOutput,
+        plan: &JobFunctionResult,
         pending: Option<&StagedStateChanges>,
-    ) -> Option<JobReadsWritesAndOutput> {
+    ) -> Option<JobFunctionResult> {
         if job.record.kind != Kind::Modify {
             return None;
         }
@@ -40,13 +40,13 @@ impl State {
             }
             _ => return None,
         };
-        Some(JobReadsWritesAndOutput::unsuccessful(plan.base_revision, outcome, why))
+        Some(JobFunctionResult::unsuccessful(plan.base_revision, outcome, why))
     }
 
     fn reason_to_reject_change(
         &self,
         job: &Job,
-        plan: &JobReadsWritesAndOutput,
+        plan: &JobFunctionResult,
         pending: Option<&StagedStateChanges>,
     ) -> Option<(Outcome, String)> {
         let changes = pending.map_or(&[][..], |pending| &pending.changes);
@@ -55,7 +55,8 @@ impl State {
             return Some((Outcome::Failed, no_unconfirmed_change_message(id)));
         }
         if let Some(saved) = job.plan_to_apply()
-            && let Err(why) = saved.check_unchanged(&PlanFingerprint::from_config_diff(changes))
+            && let Err(why) =
+                saved.check_unchanged(&DryRunPlanFingerprint::from_config_diff(changes))
         {
             return Some((Outcome::Conflict, why));
         }

@@ -105,7 +105,7 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture;
     use crate::raft_proposal::{
-        Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
+        Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader,
         SingleEntryJobProposal,
     };
     use crate::state_snapshot;
@@ -132,8 +132,8 @@ mod tests {
         let name = "node_list".into();
         let kind = Kind::Read;
         let submission = JobSubmission { name, kind, ..fixture::config_set_submission(state) };
-        let plan = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = JobReadsWritesAndOutput { error: None, ..plan };
+        let plan = JobFunctionResult::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobFunctionResult { error: None, ..plan };
         Body::RunOnce(Box::new(SingleEntryJobProposal {
             submission,
             plan,

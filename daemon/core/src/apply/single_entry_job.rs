@@ -6,7 +6,7 @@ use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
 use crate::idempotency_keys::IdempotencyKeyLookupResult;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
-use crate::raft_proposal::{JobReadsWritesAndOutput, JobSubmission, SingleEntryJobProposal};
+use crate::raft_proposal::{JobFunctionResult, JobSubmission, SingleEntryJobProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -68,7 +68,7 @@ impl State {
     /// no writes.
     pub(super) fn stage_successful_job_writes(
         &self,
-        plan: &JobReadsWritesAndOutput,
+        plan: &JobFunctionResult,
     ) -> Result<Option<StagedStateChanges>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
@@ -165,7 +165,7 @@ impl State {
         &mut self,
         entry: &mut ApplyContext,
         mut job: Job,
-        plan: &JobReadsWritesAndOutput,
+        plan: &JobFunctionResult,
         pending: Option<StagedStateChanges>,
         time: Time,
     ) -> ApplyResult {
@@ -267,9 +267,9 @@ mod tests {
             ApplyResult::Job { .. }
         ));
         for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
-            let plan = JobReadsWritesAndOutput {
+            let plan = JobFunctionResult {
                 error: None,
-                ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+                ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
             };
             let submission = with_lock(&state, inputs);
             let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };

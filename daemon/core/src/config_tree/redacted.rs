@@ -6,18 +6,18 @@ use serde_json::{Value, json};
 
 /// Serializes a node like [`ConfigTreeNode::to_redacted_value`], without building the intermediate
 /// value.
-pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigTreeNode);
+pub(crate) struct RedactingConfigSerializer<'a>(pub &'a ConfigTreeNode);
 
-impl Serialize for RedactedConfigNode<'_> {
+impl Serialize for RedactingConfigSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             ConfigTreeNode::Leaf(leaf) if sealed_secret_digest(&leaf.value).is_none() => {
                 leaf.value.serialize(out)
             }
             ConfigTreeNode::Leaf(leaf) => redact(&leaf.value).serialize(out),
-            ConfigTreeNode::Map(map) => {
-                out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedConfigNode(node))))
-            }
+            ConfigTreeNode::Map(map) => out.collect_map(
+                map.iter().map(|(name, node)| (&**name, RedactingConfigSerializer(node))),
+            ),
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::image::matches_any_pattern;
 use crate::device_config::HardwareIdentity;
-use crate::probe_protocol::BmcSystem;
+use crate::probe_protocol::BmcComputerSystem;
 use serde::Deserialize;
 
 /// Patterns for the machines and components that an image is compatible with.
@@ -51,7 +51,7 @@ impl FirmwareMatchPatterns {
     /// `None` if the image is compatible.
     pub fn find_mismatch(
         &self,
-        system: &BmcSystem,
+        system: &BmcComputerSystem,
         item: &FirmwareInventoryItem,
     ) -> Option<FirmwareMismatchReason> {
         match self.matches_by_id(item) {
@@ -99,7 +99,7 @@ impl FirmwareMatchPatterns {
 
     /// Whether the image lists the machine's model. The vendor's system id takes precedence over
     /// the model name.
-    pub fn matches_model(&self, system: &BmcSystem) -> bool {
+    pub fn matches_model(&self, system: &BmcComputerSystem) -> bool {
         match &system.system_id {
             Some(id) if !self.systems.is_empty() => matches_any_pattern(&self.systems, id),
             None if !self.systems.is_empty() && self.models.is_empty() => false,

@@ -63,7 +63,7 @@ pub enum DellPackageChecksum {
 
 /// An update package that an iDRAC can install.
 #[derive(Clone, Debug)]
-pub struct DellPackage {
+pub struct DellUpdatePackage {
     /// The name of the firmware image that is created from the package.
     pub name: String,
     /// The file's path, relative to the catalog's directory.
@@ -82,13 +82,13 @@ pub struct DellPackage {
 
 /// Parses a catalog's `SoftwareComponent` element; `None` for drivers and for packages that only
 /// Linux can install.
-pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
+pub fn parse_package(component: &XmlElement) -> Option<DellUpdatePackage> {
     let package_type = component.attribute("packageType");
     let kind = component.child_value_attribute("ComponentType");
     if !["LW64", "LWXP"].contains(&package_type) || !["BIOS", "FRMW", "APAC"].contains(&kind) {
         return None;
     }
-    Some(DellPackage {
+    Some(DellUpdatePackage {
         name: format!("dell-{}", component.attribute("packageID").to_lowercase()),
         path: component.attribute("path").replace('\\', "/"),
         bytes: component.attribute("size").parse().ok(),

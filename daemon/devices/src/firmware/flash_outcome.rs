@@ -3,7 +3,7 @@
 
 use super::bmc_inventory::BmcFirmwareInventory;
 use super::image::FirmwareImageMetadata;
-use super::image_store_protocol::ImageDownloadCompleteness;
+use super::image_store_protocol::FirmwareTransferCompleteness;
 use super::version_ordering::means_no_firmware_installed;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub enum FirmwareWriteOutcome {
 
 /// The next step of a firmware update after an attempt to transfer the image has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StepAfterImageTransfer {
+pub enum FirmwareTransferRetryDecision {
     /// Try again, because this attempt has written no firmware and cannot write any later.
     Retry,
     /// The update has failed.
@@ -47,17 +47,21 @@ pub enum StepAfterImageTransfer {
 impl FirmwareWriteOutcome {
     /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
     /// serving node did not respond.
-    pub fn next_step(&self, transfer: Option<ImageDownloadCompleteness>) -> StepAfterImageTransfer {
+    pub fn next_step(
+        &self,
+        transfer: Option<FirmwareTransferCompleteness>,
+    ) -> FirmwareTransferRetryDecision {
         match (self, transfer) {
-            (FirmwareWriteOutcome::Failed(_), Some(ImageDownloadCompleteness::Whole)) => {
-                StepAfterImageTransfer::GiveUp
+            (FirmwareWriteOutcome::Failed(_), Some(FirmwareTransferCompleteness::Whole)) => {
+                FirmwareTransferRetryDecision::GiveUp
             }
-            (FirmwareWriteOutcome::Failed(_), _) => StepAfterImageTransfer::Retry,
-            (FirmwareWriteOutcome::Yes, _) | (_, Some(ImageDownloadCompleteness::Whole) | None) => {
-                StepAfterImageTransfer::Watch
+            (FirmwareWriteOutcome::Failed(_), _) => FirmwareTransferRetryDecision::Retry,
+            (FirmwareWriteOutcome::Yes, _)
+            | (_, Some(FirmwareTransferCompleteness::Whole) | None) => {
+                FirmwareTransferRetryDecision::Watch
             }
-            (FirmwareWriteOutcome::Refused(_), _) => StepAfterImageTransfer::GiveUp,
-            (FirmwareWriteOutcome::NotTaken(_), _) => StepAfterImageTransfer::Retry,
+            (FirmwareWriteOutcome::Refused(_), _) => FirmwareTransferRetryDecision::GiveUp,
+            (FirmwareWriteOutcome::NotTaken(_), _) => FirmwareTransferRetryDecision::Retry,
         }
     }
 }
@@ -65,11 +69,11 @@ impl FirmwareWriteOutcome {
 /// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
 /// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
 /// whose BMC has the file.
-pub fn upload_completeness_from_status(status: Option<u16>) -> ImageDownloadCompleteness {
+pub fn upload_completeness_from_status(status: Option<u16>) -> FirmwareTransferCompleteness {
     if matches!(status, Some(300..500)) {
-        ImageDownloadCompleteness::Nothing
+        FirmwareTransferCompleteness::Nothing
     } else {
-        ImageDownloadCompleteness::Whole
+        FirmwareTransferCompleteness::Whole
     }
 }
 
@@ -128,11 +132,11 @@ mod tests {
 
     #[test]
     fn fully_transferred_image_is_never_sent_again() {
-        use StepAfterImageTransfer::{GiveUp, Retry, Watch};
+        use FirmwareTransferRetryDecision::{GiveUp, Retry, Watch};
         let words = [
-            Some(ImageDownloadCompleteness::Nothing),
-            Some(ImageDownloadCompleteness::Part),
-            Some(ImageDownloadCompleteness::Whole),
+            Some(FirmwareTransferCompleteness::Nothing),
+            Some(FirmwareTransferCompleteness::Part),
+            Some(FirmwareTransferCompleteness::Whole),
             None,
         ];
         for (written, next) in [

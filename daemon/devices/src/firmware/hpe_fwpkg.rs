@@ -16,7 +16,7 @@ const COMPONENTS: [(&str, FirmwareComponentKind); 4] = [
 
 /// One image of a package.
 #[derive(Clone, Debug, PartialEq)]
-pub struct FwpkgImageEntry {
+pub struct HpeFirmwarePackageImage {
     /// The file in the package that is sent to iLO; `None` if the entire package is sent.
     pub member: Option<String>,
     /// The image's fields, except `file`.
@@ -44,7 +44,7 @@ pub fn is_fwpkg_description(all: &Value) -> bool {
 ///
 /// # Errors
 /// iLO cannot flash the package by itself, or the description is incomplete.
-pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<FwpkgImageEntry>, String> {
+pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<HpeFirmwarePackageImage>, String> {
     if !is_fwpkg_description(all) {
         return Err("its description names no device".to_owned());
     }
@@ -53,7 +53,7 @@ pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<FwpkgImageEntry>, Stri
         let by = by.join(" or ");
         return Err(format!("iLO cannot write it: it needs UEFI's queue or an agent ({by:.80})"));
     }
-    let mut payloads: Vec<(FwpkgImageEntry, Vec<&Value>)> = Vec::new();
+    let mut payloads: Vec<(HpeFirmwarePackageImage, Vec<&Value>)> = Vec::new();
     for device in get_array(get_ignore_case(all, "Devices"), "Device") {
         let payload = parse_device_image(all, device)?;
         match payloads.iter_mut().find(|(known, _)| *known == payload) {
@@ -61,7 +61,7 @@ pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<FwpkgImageEntry>, Stri
             None => payloads.push((payload, vec![get_ignore_case(device, "Target")])),
         }
     }
-    let finish = |(mut payload, targets): (FwpkgImageEntry, Vec<&Value>)| {
+    let finish = |(mut payload, targets): (HpeFirmwarePackageImage, Vec<&Value>)| {
         payload.fields["fits"]["ids"] = json!(targets);
         FirmwareImageMetadata::parse(&payload.fields).map_err(|error| error.message)?;
         Ok(payload)
@@ -69,7 +69,7 @@ pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<FwpkgImageEntry>, Stri
     payloads.into_iter().map(finish).collect()
 }
 
-fn parse_device_image(all: &Value, device: &Value) -> Result<FwpkgImageEntry, String> {
+fn parse_device_image(all: &Value, device: &Value) -> Result<HpeFirmwarePackageImage, String> {
     let images = get_array(device, "FirmwareImages");
     let any = |key: &str| images.iter().any(|image| *get_ignore_case(image, key) == true);
     if images.is_empty()
@@ -120,5 +120,5 @@ fn parse_device_image(all: &Value, device: &Value) -> Result<FwpkgImageEntry, St
         "restart": restart,
         "wait_s": wait_s.filter(|seconds| *seconds > 0),
     });
-    Ok(FwpkgImageEntry { member, fields: merge_patch(None, &fields) })
+    Ok(HpeFirmwarePackageImage { member, fields: merge_patch(None, &fields) })
 }

@@ -30,7 +30,7 @@ pub struct FirmwareImageMetadata {
     compare: FirmwareVersionCompareMode,
     pub component: FirmwareComponentKind,
     pub evacuate: Option<bool>,
-    pub file: FirmwareFileNameSizeHash,
+    pub file: FirmwareImageFileInfo,
     pub fits: FirmwareMatchPatterns,
     pub needs: FirmwareUpdatePreconditions,
     order: Option<String>,
@@ -100,7 +100,7 @@ pub enum FirmwareRestartKind {
 
 /// The name, size and checksum of an image's file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FirmwareFileNameSizeHash {
+pub struct FirmwareImageFileInfo {
     /// The vendor's file name. Some BMCs depend on its extension.
     pub name: String,
     pub bytes: u64,
@@ -108,7 +108,7 @@ pub struct FirmwareFileNameSizeHash {
     pub sha256: String,
 }
 
-impl FirmwareFileNameSizeHash {
+impl FirmwareImageFileInfo {
     /// The file name, with `_` in place of characters that are unsafe in a URL or a header.
     pub fn url_safe_name(&self) -> String {
         self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")

@@ -20,7 +20,7 @@ const LIST_FIELDS: [&str; 9] = [
 
 /// An image in a package, before its file is read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PackagedImageDescription {
+pub struct FirmwareManifestEntry {
     /// The image's name, if the description gives one.
     pub name: Option<String>,
     /// The file's path, relative to the description's directory.
@@ -33,7 +33,7 @@ pub struct PackagedImageDescription {
 ///
 /// # Errors
 /// Returns the error of the first invalid description.
-pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<PackagedImageDescription>, String> {
+pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<FirmwareManifestEntry>, String> {
     let text = tiebeam_proto::pem::text(bytes);
     let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
     if let Content::Map(members) = &mut all.content
@@ -52,7 +52,7 @@ pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<PackagedImageDescrip
     nodes.into_iter().map(read_one).collect()
 }
 
-fn parse_image_description(given: Value) -> Result<PackagedImageDescription, String> {
+fn parse_image_description(given: Value) -> Result<FirmwareManifestEntry, String> {
     let own =
         if given["firmwareVersion"].is_null() { given } else { convert_hpe_fas_metadata(&given) };
     let mut fields = merge_patch(None, &own);
@@ -66,7 +66,7 @@ fn parse_image_description(given: Value) -> Result<PackagedImageDescription, Str
     }
     normalise_list_fields(&mut fields);
     FirmwareImageMetadata::parse(&fields).map_err(|error| error.message)?;
-    Ok(PackagedImageDescription { name, file, fields })
+    Ok(FirmwareManifestEntry { name, file, fields })
 }
 
 /// Converts list fields into lists of strings. For example, `ids: 159` becomes `["159"]`, and

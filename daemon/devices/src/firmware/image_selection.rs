@@ -4,7 +4,7 @@ use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMismatchReason;
 use super::image::{DEFAULT_TAG, FirmwareImageMetadata, FirmwareImagesByName};
 use super::version_ordering::{FirmwareVersionSortKey, means_no_firmware_installed};
-use crate::probe_protocol::BmcSystem;
+use crate::probe_protocol::BmcComputerSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -23,7 +23,7 @@ pub struct FirmwareSelectionOptions {
 /// The order of an image's version relative to the running version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum ImageVersusRunningVersion {
+pub enum FirmwareVersionComparison {
     Newer,
     Same,
     Older,
@@ -38,7 +38,7 @@ pub type NamedImage<'a> = (&'a String, &'a FirmwareImageMetadata);
 #[derive(Clone, Copy)]
 pub struct FirmwareImageSelector<'a> {
     pub images: &'a FirmwareImagesByName,
-    pub system: &'a BmcSystem,
+    pub system: &'a BmcComputerSystem,
     pub item: &'a FirmwareInventoryItem,
 }
 
@@ -92,7 +92,7 @@ impl<'a> FirmwareImageSelector<'a> {
     pub fn compare_with_installed(
         self,
         image: &FirmwareImageMetadata,
-    ) -> ImageVersusRunningVersion {
+    ) -> FirmwareVersionComparison {
         let by_number = || {
             image
                 .version_key()
@@ -100,10 +100,10 @@ impl<'a> FirmwareImageSelector<'a> {
                 .map(|(theirs, own)| theirs.cmp(&own))
         };
         match self.compare_release_dates(image).or_else(by_number) {
-            _ if image.matches_version(&self.item.version) => ImageVersusRunningVersion::Same,
-            Some(Ordering::Greater) => ImageVersusRunningVersion::Newer,
-            Some(Ordering::Less) => ImageVersusRunningVersion::Older,
-            Some(Ordering::Equal) | None => ImageVersusRunningVersion::NoOrder,
+            _ if image.matches_version(&self.item.version) => FirmwareVersionComparison::Same,
+            Some(Ordering::Greater) => FirmwareVersionComparison::Newer,
+            Some(Ordering::Less) => FirmwareVersionComparison::Older,
+            Some(Ordering::Equal) | None => FirmwareVersionComparison::NoOrder,
         }
     }
 
@@ -222,10 +222,10 @@ impl<'a> FirmwareImageSelector<'a> {
             _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
                 &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
             }
-            ImageVersusRunningVersion::Older if !request.older => {
+            FirmwareVersionComparison::Older if !request.older => {
                 "the image is older; `older: true` allows that"
             }
-            ImageVersusRunningVersion::NoOrder if !request.older => {
+            FirmwareVersionComparison::NoOrder if !request.older => {
                 "the versions have no order; see `older: true`"
             }
             _ if !request.no_way_back

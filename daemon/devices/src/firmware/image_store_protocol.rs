@@ -2,9 +2,9 @@
 //! so fields may only be added, each with a default.
 
 use super::bmc_inventory::FirmwareInventoryItem;
-use super::image::FirmwareFileNameSizeHash;
+use super::image::FirmwareImageFileInfo;
 use crate::network_address::ValidatedNetworkAddress;
-use crate::probe_protocol::{BmcSystem, DeviceCredentials};
+use crate::probe_protocol::{BmcComputerSystem, DeviceCredentials};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,10 +25,10 @@ pub enum FirmwareImageStoreRequest {
     Load(Box<FirmwareImportRequest>),
     /// Verifies the node's copy of the image file, and fetches the file from another node if
     /// needed. The response says whether the node serves images to BMCs.
-    Keep(FirmwareFileNameSizeHash),
+    Keep(FirmwareImageFileInfo),
     /// Returns the `IP:PORT` at which this BMC can reach the node.
     Locate(ValidatedNetworkAddress),
-    /// Returns the current [`ImageDownloadCompleteness`] of an attempt to transfer an image to a
+    /// Returns the current [`FirmwareTransferCompleteness`] of an attempt to transfer an image to a
     /// BMC.
     Count(FirmwareTransferAttemptId),
     /// Ends an attempt to transfer an image to a BMC, and returns its final transfer state.
@@ -47,7 +47,7 @@ pub struct FirmwareTransferAttemptId {
 /// The amount of an image file that a node sent to the BMC in one transfer attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ImageDownloadCompleteness {
+pub enum FirmwareTransferCompleteness {
     /// No bytes were served.
     Nothing,
     /// Some bytes were served, but not the last one.
@@ -66,7 +66,7 @@ pub struct FirmwareDownloadUrlParts {
     pub address: String,
     /// The authentication code that proves that the master issued the URL.
     pub code: String,
-    pub file: FirmwareFileNameSizeHash,
+    pub file: FirmwareImageFileInfo,
 }
 
 impl FirmwareTransferAttemptId {
@@ -103,7 +103,7 @@ impl FirmwareTransferAttemptId {
 /// A directory or S3 bucket, as stored under `remote_volumes` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DirectoryOrS3Volume {
+pub struct RemoteVolumeConfig {
     /// The volume's id in ConfD.
     pub id: u32,
     /// `file` or `s3`.
@@ -126,7 +126,7 @@ pub struct FirmwareImportRequest {
     /// A path, a URL, or a key in `bucket`.
     pub from: String,
     /// The volume of type s3 that has the files.
-    pub bucket: Option<DirectoryOrS3Volume>,
+    pub bucket: Option<RemoteVolumeConfig>,
     /// The credential for the S3 volume in `bucket`.
     pub logins: DeviceCredentials,
     /// The image's name and fields, if `from` is a single file without metadata.
@@ -149,7 +149,7 @@ pub struct FirmwareImportRequest {
 pub struct DellCatalogImportOptions {
     /// Each model among the registered machines, with all firmware components found on machines of
     /// that model.
-    pub machines: Vec<(BmcSystem, Vec<FirmwareInventoryItem>)>,
+    pub machines: Vec<(BmcComputerSystem, Vec<FirmwareInventoryItem>)>,
     /// Patterns of additional machine models, for which every package is imported.
     pub models: Vec<String>,
     /// Whether to import every package in the catalog.
@@ -178,12 +178,12 @@ pub struct FirmwareImportResult {
     pub skipped: Option<u64>,
     /// The packages of a catalog that a dry run would load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub listed: Vec<DryRunFirmwarePackage>,
+    pub listed: Vec<FirmwareImportPreviewEntry>,
 }
 
 /// A file in the output of a dry run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct DryRunFirmwarePackage {
+pub struct FirmwareImportPreviewEntry {
     /// The name of the firmware image that the package would create.
     pub image: String,
     /// The file's name.

@@ -12,12 +12,12 @@ mod routes;
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
+use super::request_audit_details::request_facts;
 use super::request_credentials::{
     HttpCredentialParseResult, basic_challenge_response, extract_credentials,
 };
-use super::request_metadata::request_facts;
 use super::request_router::authenticate;
-use super::rpc_dispatch::RequestContext;
+use super::rpc_dispatch::RpcDispatchContext;
 use super::service_trait::API_V1_PROTOCOL;
 use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
@@ -103,7 +103,7 @@ pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) 
     };
     let node_id = connection.shared.service.node_id();
     let facts = request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), 0);
-    let context = RequestContext::new(connection, Some(caller), Arc::new(facts));
+    let context = RpcDispatchContext::new(connection, Some(caller), Arc::new(facts));
     let query = ParsedApiQueryString::from_request(parts);
     match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
@@ -119,7 +119,7 @@ pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) 
 }
 
 async fn serve_route(
-    context: &RequestContext,
+    context: &RpcDispatchContext,
     parts: &Parts,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
@@ -166,7 +166,7 @@ async fn serve_route(
 
 /// Runs a read-only job without writing a history record, and returns the job's output.
 async fn run_unrecorded_read_job(
-    context: &RequestContext,
+    context: &RpcDispatchContext,
     job: &str,
     params: Value,
 ) -> Result<Value, ApiHttpError> {
@@ -179,7 +179,7 @@ async fn run_unrecorded_read_job(
     Ok(result["result_output"].take())
 }
 
-async fn fetch_job_status(context: &RequestContext, id: &str) -> Result<Value, RpcError> {
+async fn fetch_job_status(context: &RpcDispatchContext, id: &str) -> Result<Value, RpcError> {
     let record = context.dispatch_rpc_call("job_info", Params::Positional(vec![id.into()])).await?;
     let result = &record["result"];
     let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;

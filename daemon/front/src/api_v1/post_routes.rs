@@ -1,9 +1,9 @@
 //! The POST routes. Each starts one job, and responds with that job's URL.
 
-use super::routes::{ParsedApiQueryString, ResponseFormat};
+use super::routes::{ApiResponseFormat, ParsedApiQueryString};
 use super::{ApiHttpError, PREFIX, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
-use crate::rpc_dispatch::RequestContext;
+use crate::rpc_dispatch::RpcDispatchContext;
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -24,7 +24,7 @@ pub fn reject_post_body(parts: &Parts) -> Result<(), RpcError> {
 
 /// Starts the job that a validated query specifies.
 pub(super) async fn start_job_from_post(
-    context: &RequestContext,
+    context: &RpcDispatchContext,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
@@ -61,7 +61,7 @@ pub(super) async fn start_job_from_post(
         (started, _) => started?,
     };
     let started = json!({"task_name": rule.unwrap_or(task), "tc_worker_id": device, "task_id": id});
-    let status = if query.format == ResponseFormat::Html {
+    let status = if query.format == ApiResponseFormat::Html {
         StatusCode::SEE_OTHER
     } else {
         StatusCode::CREATED
@@ -106,7 +106,7 @@ fn job_call_for_hold_task(device: &str, task: &str, reason: Option<&str>) -> Opt
 /// The job call that an advice rule currently recommends for a device. The rule is evaluated again,
 /// because the HTML page that offered the action may be hours old.
 async fn job_call_from_advice_rule(
-    context: &RequestContext,
+    context: &RpcDispatchContext,
     device: &str,
     rule: &str,
 ) -> Result<Value, ApiHttpError> {

@@ -5,7 +5,7 @@
 //! forbids scripts.
 
 use super::PREFIX;
-use super::routes::{ApiV1Route, ParsedApiQueryString, ResponseFormat};
+use super::routes::{ApiResponseFormat, ApiV1Route, ParsedApiQueryString};
 use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
@@ -34,9 +34,9 @@ pub fn table_response(
     }
     columns.extend(rows.iter().any(|row| row["why"].is_string()).then_some("why"));
     Ok(match query.format {
-        ResponseFormat::Json => http_response::json(StatusCode::OK, &json!(rows)),
-        ResponseFormat::Text => http_response::text(StatusCode::OK, text_table(&columns, &rows)),
-        ResponseFormat::Html => {
+        ApiResponseFormat::Json => http_response::json(StatusCode::OK, &json!(rows)),
+        ApiResponseFormat::Text => http_response::text(StatusCode::OK, text_table(&columns, &rows)),
+        ApiResponseFormat::Html => {
             let counts = table["counts"].as_object().into_iter().flatten();
             let counts = counts.map(|(state, count)| format!(", {count} {}", escape_html(state)));
             let summary = format!("<p>{} in all{}</p>\n", rows.len(), String::from_iter(counts));
@@ -57,9 +57,9 @@ pub fn object_response(
 ) -> HttpResponse {
     let yaml = || tiebeam_proto::jobfile::yaml(value);
     match query.format {
-        ResponseFormat::Json => http_response::json(StatusCode::OK, value),
-        ResponseFormat::Text => http_response::text(StatusCode::OK, yaml().trim_end()),
-        ResponseFormat::Html => {
+        ApiResponseFormat::Json => http_response::json(StatusCode::OK, value),
+        ApiResponseFormat::Text => http_response::text(StatusCode::OK, yaml().trim_end()),
+        ApiResponseFormat::Html => {
             let mut answer = html_page(
                 StatusCode::OK,
                 route.summary,
@@ -81,9 +81,9 @@ pub fn error_response(
 ) -> HttpResponse {
     let text = error.with_hint();
     match query.format {
-        ResponseFormat::Json => http_response::json(status, &json!({"error": error.to_json()})),
-        ResponseFormat::Text => http_response::text(status, text),
-        ResponseFormat::Html => {
+        ApiResponseFormat::Json => http_response::json(status, &json!({"error": error.to_json()})),
+        ApiResponseFormat::Text => http_response::text(status, text),
+        ApiResponseFormat::Html => {
             html_page(status, &status.to_string(), &format!("<p>{}</p>", escape_html(&text)))
         }
     }

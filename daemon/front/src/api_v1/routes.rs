@@ -166,7 +166,7 @@ impl ApiV1Route {
             if value.trim_matches([',', ' ']).is_empty() {
                 return Err(RpcError::invalid(name, "give a value, or leave the parameter out"));
             }
-            if name == "format" && ResponseFormat::from_name(value).is_none() {
+            if name == "format" && ApiResponseFormat::from_name(value).is_none() {
                 return Err(RpcError::invalid(name, "give json, text or html"));
             }
         }
@@ -182,27 +182,27 @@ impl ApiV1Route {
 
 /// The format of a response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ResponseFormat {
+pub enum ApiResponseFormat {
     Json,
     Text,
     Html,
 }
 
-impl ResponseFormat {
-    fn from_name(name: &str) -> Option<ResponseFormat> {
+impl ApiResponseFormat {
+    fn from_name(name: &str) -> Option<ApiResponseFormat> {
         match name {
-            "json" | "application/json" => Some(ResponseFormat::Json),
-            "text" | "text/plain" => Some(ResponseFormat::Text),
-            "html" | "text/html" => Some(ResponseFormat::Html),
+            "json" | "application/json" => Some(ApiResponseFormat::Json),
+            "text" | "text/plain" => Some(ApiResponseFormat::Text),
+            "html" | "text/html" => Some(ApiResponseFormat::Html),
             _ => None,
         }
     }
 
     /// The format with the highest quality in an `Accept` header. The first one wins a tie.
-    fn from_accept(accept: &str) -> Option<ResponseFormat> {
+    fn from_accept(accept: &str) -> Option<ApiResponseFormat> {
         let offers = accept.split(',').filter_map(|offer| {
             let mut words = offer.split(';').map(str::trim);
-            let format = ResponseFormat::from_name(words.next()?)?;
+            let format = ApiResponseFormat::from_name(words.next()?)?;
             let quality = words.find_map(|word| word.strip_prefix("q=")?.parse::<f32>().ok());
             Some((format, quality.unwrap_or(1.0))).filter(|(_, quality)| *quality > 0.0)
         });
@@ -214,7 +214,7 @@ pub struct ParsedApiQueryString {
     /// Names and values, decoded.
     pub pairs: Vec<(String, String)>,
     /// The requested response format.
-    pub format: ResponseFormat,
+    pub format: ApiResponseFormat,
 }
 
 impl ParsedApiQueryString {
@@ -223,11 +223,12 @@ impl ParsedApiQueryString {
         let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
         let query = ParsedApiQueryString {
             pairs: pairs.into_owned().collect(),
-            format: ResponseFormat::Json,
+            format: ApiResponseFormat::Json,
         };
         let accept = parts.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-        let named = query.values(&["format"]).find_map(ResponseFormat::from_name);
-        let format = named.or(accept.and_then(ResponseFormat::from_accept)).unwrap_or(query.format);
+        let named = query.values(&["format"]).find_map(ApiResponseFormat::from_name);
+        let format =
+            named.or(accept.and_then(ApiResponseFormat::from_accept)).unwrap_or(query.format);
         ParsedApiQueryString { format, ..query }
     }
 

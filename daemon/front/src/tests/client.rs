@@ -2,7 +2,7 @@
 
 use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
 use crate::ApiServer;
-use crate::http_connection::ConnectionTimeouts;
+use crate::http_connection::HttpConnectionTimeouts;
 use crate::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -67,10 +67,13 @@ pub async fn start() -> RunningFront {
 }
 
 pub async fn start_with_client_auth(mode: ClientCertMode) -> RunningFront {
-    start_with_timers(mode, ConnectionTimeouts::default()).await
+    start_with_timers(mode, HttpConnectionTimeouts::default()).await
 }
 
-pub async fn start_with_timers(mode: ClientCertMode, timers: ConnectionTimeouts) -> RunningFront {
+pub async fn start_with_timers(
+    mode: ClientCertMode,
+    timers: HttpConnectionTimeouts,
+) -> RunningFront {
     let authority = FrontTestCa::new();
     let (chain, key) = authority.issue("first", None);
     let ca = [authority.certificate.clone()];

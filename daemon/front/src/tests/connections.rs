@@ -1,9 +1,9 @@
 //! Tests of connections: plain HTTP, limits, certificate rotation, the unix socket and draining.
 
 use super::client::{admin, read_response, start, start_with_timers};
-use crate::http_connection::ConnectionTimeouts;
+use crate::http_connection::HttpConnectionTimeouts;
 use crate::tls_config::ClientCertMode;
-use crate::tls_handshake::PeerAcceptor;
+use crate::tls_handshake::PeerConnectionHandler;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ struct TestAcceptor {
     entered: Sender<TlsStream<TcpStream>>,
 }
 
-impl PeerAcceptor for TestAcceptor {
+impl PeerConnectionHandler for TestAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
         let config = Arc::clone(&self.config);
         let entered = self.entered.clone();
@@ -96,7 +96,7 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
 async fn slow_request_headers_close_the_connection() {
-    let timers = ConnectionTimeouts { head: SOON, idle: NEVER };
+    let timers = HttpConnectionTimeouts { head: SOON, idle: NEVER };
     let running = start_with_timers(ClientCertMode::None, timers).await;
     let mut reused = running.tls_stream("http/1.1", None).await;
     reused.write_all(request(ECHO).as_bytes()).await.unwrap();
@@ -111,7 +111,7 @@ async fn slow_request_headers_close_the_connection() {
 
 #[tokio::test]
 async fn an_idle_connection_is_closed_and_one_with_an_open_request_is_not() {
-    let timers = ConnectionTimeouts { head: NEVER, idle: SOON };
+    let timers = HttpConnectionTimeouts { head: NEVER, idle: SOON };
     let running = start_with_timers(ClientCertMode::None, timers).await;
     let mut waiting = running.tls_stream("http/1.1", None).await;
     waiting.write_all(request(&ECHO.replace("echo", "job_wait")).as_bytes()).await.unwrap();
@@ -193,7 +193,8 @@ async fn a_new_certificate_leaves_open_connections_alone() {
 
 #[tokio::test]
 async fn a_join_connection_cannot_bypass_required_client_certificates() {
-    let running = start_with_timers(ClientCertMode::Required, ConnectionTimeouts::default()).await;
+    let running =
+        start_with_timers(ClientCertMode::Required, HttpConnectionTimeouts::default()).await;
     let (chain, key) = running.authority.issue("n11", None);
     running.tls.set_join_certificate_chain(chain, key).unwrap();
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;

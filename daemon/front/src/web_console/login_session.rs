@@ -4,11 +4,11 @@
 
 use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::{self, HttpResponse};
+use crate::request_audit_details::request_facts;
 use crate::request_body;
 use crate::request_credentials::HttpCredentialParseResult;
-use crate::request_metadata::request_facts;
 use crate::request_router::authenticate;
-use crate::rpc_dispatch::RequestContext;
+use crate::rpc_dispatch::RpcDispatchContext;
 use crate::service_trait::{
     DaemonApiService, LoginError, RequestCredentials, WebConsoleLoginCredential,
 };
@@ -28,7 +28,7 @@ const KEY_HEADER: &str = "tiebeam-key";
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]
-struct ConsoleLoginForm {
+struct WebConsoleLoginForm {
     name: Option<String>,
     password: Option<String>,
     code: Option<String>,
@@ -94,13 +94,13 @@ pub async fn handle_session(
             return end_session(connection, parts, token, key).await;
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
-        (_, Some(ConsoleLoginForm { name: Some(user), password, .. }), _) => {
+        (_, Some(WebConsoleLoginForm { name: Some(user), password, .. }), _) => {
             WebConsoleLoginCredential::Login(RequestCredentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
         }
-        (_, Some(ConsoleLoginForm { code: Some(code), .. }), _) => {
+        (_, Some(WebConsoleLoginForm { code: Some(code), .. }), _) => {
             WebConsoleLoginCredential::Code(code)
         }
         (_, Some(_), Some(token)) => {
@@ -137,7 +137,7 @@ async fn end_session(
     let mut facts =
         request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
     facts.path = super::RPC.to_owned();
-    let ended = RequestContext::new(connection, Some(caller), Arc::new(facts))
+    let ended = RpcDispatchContext::new(connection, Some(caller), Arc::new(facts))
         .dispatch_rpc_call("user_logout", params)
         .await;
     let answer = ended.map_or_else(

@@ -4,15 +4,15 @@
 //! any point, each file is therefore complete, is recognized as written by this node, and can be
 //! restored.
 
-use super::TemplateRenderHelperInput;
-use super::file_on_disk::{
-    self, ExistingTemplateTargetFile, rename_staged_file, stage_file, staged_path,
-};
+use super::TemplateRolloutSubprocessInput;
+use super::hook_commands::TemplateHookCommand;
 use super::install_record::{
     LockedTemplateInstallRecordDir, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
 };
-use super::render::{READABLE_BY_OTHERS, RenderedFile};
-use super::service_commands::TemplateHookCommand;
+use super::render::{READABLE_BY_OTHERS, RenderedTemplateFile};
+use super::target_file_io::{
+    self, ExistingTemplateTargetFile, rename_staged_file, stage_file, staged_path,
+};
 use std::io;
 use std::path::Path;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
@@ -22,7 +22,7 @@ use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 const DIFF_CHARS_MAX: usize = 12_000;
 
 pub(super) struct ManagedFileInstaller<'a> {
-    request: &'a TemplateRenderHelperInput,
+    request: &'a TemplateRolloutSubprocessInput,
     folder: LockedTemplateInstallRecordDir,
     record: TemplateInstallRecord,
     /// Whether the service may have read files that this installation wrote.
@@ -33,17 +33,20 @@ fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_>
     move |error| format!("{}: {error}", path.display())
 }
 
-fn expected_file_versions(files: &[RenderedFile]) -> OwnVersions {
+fn expected_file_versions(files: &[RenderedTemplateFile]) -> OwnVersions {
     files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
 }
 
-fn is_up_to_date(file: &RenderedFile, old: Option<&ExistingTemplateTargetFile>) -> bool {
+fn is_up_to_date(file: &RenderedTemplateFile, old: Option<&ExistingTemplateTargetFile>) -> bool {
     old.is_some_and(|old| old.facts == file.facts)
 }
 
 /// Describes the change of one file as a unified diff. The diff is omitted unless both versions are
 /// world-readable, because any other file may contain a secret.
-fn describe_change(file: &RenderedFile, old: Option<&ExistingTemplateTargetFile>) -> String {
+fn describe_change(
+    file: &RenderedTemplateFile,
+    old: Option<&ExistingTemplateTargetFile>,
+) -> String {
     let path = file.path.to_string_lossy();
     let mut versions = old.map(|old| &old.facts).into_iter().chain([&file.facts]);
     if versions.any(|facts| facts.mode & READABLE_BY_OTHERS == 0) {
@@ -66,7 +69,7 @@ fn run_optional_hook_command(
 
 impl<'a> ManagedFileInstaller<'a> {
     pub fn new(
-        request: &'a TemplateRenderHelperInput,
+        request: &'a TemplateRolloutSubprocessInput,
         folder: LockedTemplateInstallRecordDir,
     ) -> Result<ManagedFileInstaller<'a>, String> {
         let record = folder.read().map_err(prefix_error_with_path(&request.record_folder))?;
@@ -81,7 +84,7 @@ impl<'a> ManagedFileInstaller<'a> {
     /// template.
     fn overwrite_refusal_reason(
         &self,
-        file: &RenderedFile,
+        file: &RenderedTemplateFile,
         old: Option<&ExistingTemplateTargetFile>,
     ) -> Option<&'static str> {
         match self.record.own.get(&file.path) {
@@ -95,11 +98,11 @@ impl<'a> ManagedFileInstaller<'a> {
 
     fn read_old_files(
         &self,
-        files: &[RenderedFile],
+        files: &[RenderedTemplateFile],
     ) -> Result<Vec<Option<ExistingTemplateTargetFile>>, String> {
-        let read = |file: &RenderedFile| {
-            let old =
-                file_on_disk::read_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
+        let read = |file: &RenderedTemplateFile| {
+            let old = target_file_io::read_file(&file.path)
+                .map_err(prefix_error_with_path(&file.path))?;
             match self.overwrite_refusal_reason(file, old.as_ref()).filter(|_| !self.request.force)
             {
                 Some(why) => {
@@ -113,7 +116,7 @@ impl<'a> ManagedFileInstaller<'a> {
 
     fn build_change_report(
         &self,
-        files: &[RenderedFile],
+        files: &[RenderedTemplateFile],
         olds: &[Option<ExistingTemplateTargetFile>],
     ) -> TemplateRolloutStepResult {
         let mut changed = files
@@ -135,7 +138,7 @@ impl<'a> ManagedFileInstaller<'a> {
 
     pub fn compare_with_disk(
         &self,
-        files: &[RenderedFile],
+        files: &[RenderedTemplateFile],
     ) -> Result<TemplateRolloutStepResult, String> {
         Ok(self.build_change_report(files, &self.read_old_files(files)?))
     }
@@ -157,7 +160,7 @@ impl<'a> ManagedFileInstaller<'a> {
     /// installation was interrupted, the undo record keeps the files from before that installation.
     fn record_undo_state(
         &mut self,
-        files: &[RenderedFile],
+        files: &[RenderedTemplateFile],
         olds: &[Option<ExistingTemplateTargetFile>],
     ) -> Result<(), String> {
         let job = self.request.job.clone();
@@ -187,7 +190,7 @@ impl<'a> ManagedFileInstaller<'a> {
         self.save_record()
     }
 
-    fn write_and_reload(&mut self, changed: &[&RenderedFile]) -> Result<(), String> {
+    fn write_and_reload(&mut self, changed: &[&RenderedTemplateFile]) -> Result<(), String> {
         let request = self.request;
         for file in changed {
             stage_file(&file.path, file.content.as_bytes(), &file.facts)
@@ -215,7 +218,10 @@ impl<'a> ManagedFileInstaller<'a> {
         request.peers.check()
     }
 
-    pub fn install(&mut self, files: &[RenderedFile]) -> Result<TemplateRolloutStepResult, String> {
+    pub fn install(
+        &mut self,
+        files: &[RenderedTemplateFile],
+    ) -> Result<TemplateRolloutStepResult, String> {
         let olds = self.read_old_files(files)?;
         let mut report = self.build_change_report(files, &olds);
         if report.is_changed {
@@ -260,7 +266,7 @@ impl<'a> ManagedFileInstaller<'a> {
     fn restore(&mut self) -> Result<(), String> {
         let Some(undo) = self.record.undo.clone() else { return Ok(()) };
         for (path, old) in &undo.files {
-            let found = file_on_disk::read_file(path).ok();
+            let found = target_file_io::read_file(path).ok();
             let is_own = |file: &&ExistingTemplateTargetFile| {
                 self.record.own.get(path).is_some_and(|own| own.contains(&Some(file.facts.clone())))
             };
@@ -271,13 +277,13 @@ impl<'a> ManagedFileInstaller<'a> {
             let now = found.map(|found| found.map(|file| file.facts));
             let restored = match old {
                 _ if now.as_ref() == Some(old) => Ok(()),
-                None => file_on_disk::remove_file(path),
+                None => target_file_io::remove_file(path),
                 Some(facts) => (self.folder.read_previous_content(facts))
                     .and_then(|content| stage_file(path, &content, facts))
                     .and_then(|()| rename_staged_file(path)),
             };
             restored
-                .and_then(|()| file_on_disk::remove_file(&staged_path(path)))
+                .and_then(|()| target_file_io::remove_file(&staged_path(path)))
                 .map_err(prefix_error_with_path(path))?;
             crash_point("render.restored");
         }

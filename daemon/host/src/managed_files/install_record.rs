@@ -1,6 +1,6 @@
 //! This node's record of a template's files and their previous versions: `<data>/templates/NAME`.
 
-use super::file_on_disk::{FileHashAndPermissions, read_file};
+use super::target_file_io::{ManagedFileFingerprint, read_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,7 +14,7 @@ const RECORD_FILE: &str = "record.json";
 
 /// For each managed file, the versions that this node expects on disk. Any other version counts as
 /// drift. `None` stands for an absent file.
-pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<FileHashAndPermissions>>>;
+pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<ManagedFileFingerprint>>>;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,7 +33,7 @@ pub(super) struct TemplateUndoRecord {
     pub job: String,
     /// The version of each file before the installation, or `None` if it did not exist. The
     /// template's folder stores each old content in a file named after its SHA-256.
-    pub files: BTreeMap<PathBuf, Option<FileHashAndPermissions>>,
+    pub files: BTreeMap<PathBuf, Option<ManagedFileFingerprint>>,
     pub own: OwnVersions,
 }
 
@@ -86,14 +86,14 @@ impl LockedTemplateInstallRecordDir {
 
     pub(super) fn read_previous_content(
         &self,
-        facts: &FileHashAndPermissions,
+        facts: &ManagedFileFingerprint,
     ) -> io::Result<Vec<u8>> {
         fs::read(self.path.join(&facts.sha256))
     }
 
     /// The files whose content, owner or mode is not what this node wrote.
     pub fn drifted_paths(&self) -> Vec<PathBuf> {
-        let is_own = |path: &Path, versions: &[Option<FileHashAndPermissions>]| {
+        let is_own = |path: &Path, versions: &[Option<ManagedFileFingerprint>]| {
             read_file(path).is_ok_and(|found| versions.contains(&found.map(|file| file.facts)))
         };
         let files = self.read().unwrap_or_default().own.into_iter();

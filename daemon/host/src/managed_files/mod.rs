@@ -5,11 +5,11 @@
 //! Its standard output carries the output of the template's `check`, `reload` and `verify`
 //! commands.
 
-mod file_on_disk;
+mod hook_commands;
 mod install;
 pub mod install_record;
 mod render;
-mod service_commands;
+mod target_file_io;
 
 use install_record::LockedTemplateInstallRecordDir;
 use nix::sys::resource::{Resource, setrlimit};
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
-pub use service_commands::{PostInstallVoterReachabilityCheck, TemplateHookCommand};
+pub use hook_commands::{PostInstallVoterReachabilityCheck, TemplateHookCommand};
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
@@ -37,7 +37,7 @@ pub struct ManagedFileSpec {
 
 /// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
 #[derive(Serialize, Deserialize)]
-pub struct TemplateRenderHelperInput {
+pub struct TemplateRolloutSubprocessInput {
     pub job: String,
     pub step: TemplateRolloutStep,
     pub force: bool,
@@ -56,7 +56,7 @@ pub struct TemplateRenderHelperInput {
     pub result_path: PathBuf,
 }
 
-fn run_step(request: &TemplateRenderHelperInput) -> Result<TemplateRolloutStepResult, String> {
+fn run_step(request: &TemplateRolloutSubprocessInput) -> Result<TemplateRolloutStepResult, String> {
     let folder = LockedTemplateInstallRecordDir::lock(&request.record_folder)
         .map_err(|error| format!("the node's record: {error}"))?;
     let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
@@ -73,7 +73,7 @@ pub fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    let Ok(request) = serde_json::from_str::<TemplateRenderHelperInput>(&input) else {
+    let Ok(request) = serde_json::from_str::<TemplateRolloutSubprocessInput>(&input) else {
         eprintln!("tiebeamd: only the daemon starts `render`");
         return ExitCode::FAILURE;
     };

@@ -1,8 +1,8 @@
 //! Renders a template's files with MiniJinja. An error message has only the line number and the
 //! error's kind, because values may be secret.
 
-use super::file_on_disk::FileHashAndPermissions;
-use super::{ManagedFileSpec, TemplateRenderHelperInput};
+use super::target_file_io::ManagedFileFingerprint;
+use super::{ManagedFileSpec, TemplateRolloutSubprocessInput};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
@@ -15,10 +15,10 @@ const INSTRUCTIONS_MAX: u64 = 20_000_000;
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
 pub(super) const READABLE_BY_OTHERS: u32 = 0o004;
 
-pub(super) struct RenderedFile {
+pub(super) struct RenderedTemplateFile {
     pub path: PathBuf,
     pub content: String,
-    pub facts: FileHashAndPermissions,
+    pub facts: ManagedFileFingerprint,
 }
 
 fn render_text(text: &str, values: &Value) -> Result<String, String> {
@@ -39,9 +39,9 @@ fn render_text(text: &str, values: &Value) -> Result<String, String> {
 }
 
 fn render_file(
-    request: &TemplateRenderHelperInput,
+    request: &TemplateRolloutSubprocessInput,
     file: &ManagedFileSpec,
-) -> Result<RenderedFile, String> {
+) -> Result<RenderedTemplateFile, String> {
     let content = render_text(&file.text, &request.values)?;
     let has_secret = request.masked_values != request.values
         && render_text(&file.text, &request.masked_values).ok().as_ref() != Some(&content);
@@ -49,8 +49,8 @@ fn render_file(
     if has_secret && mode & READABLE_BY_OTHERS != 0 {
         return Err("it has a secret, so its `mode` must not let others read it".to_owned());
     }
-    let facts = FileHashAndPermissions::new(content.as_bytes(), file.uid, file.gid, mode);
-    Ok(RenderedFile { path: file.path.clone(), content, facts })
+    let facts = ManagedFileFingerprint::new(content.as_bytes(), file.uid, file.gid, mode);
+    Ok(RenderedTemplateFile { path: file.path.clone(), content, facts })
 }
 
 /// The size of this process's data segment (`VmData`) in bytes, which `RLIMIT_DATA` limits. Most of
@@ -64,8 +64,8 @@ fn data_segment_bytes() -> Option<u64> {
 /// Renders all files under a memory limit. The limit is lifted afterwards, because the template's
 /// `check`, `reload` and `verify` commands would inherit it.
 pub(super) fn render_files(
-    request: &TemplateRenderHelperInput,
-) -> Result<Vec<RenderedFile>, String> {
+    request: &TemplateRolloutSubprocessInput,
+) -> Result<Vec<RenderedTemplateFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
     if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {
         let _ = setrlimit(Resource::RLIMIT_DATA, soft.min(used + MEMORY_BYTES_MAX), hard);

@@ -1,6 +1,6 @@
 //! `cert_update`: replaces the certificate that clients see.
 
-use crate::environment_traits::CertificateCheckRequest;
+use crate::environment_traits::ServerCertificateValidationRequest;
 use crate::error::invalid_param;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
@@ -71,7 +71,7 @@ fn refuse_private_key_in_cert(params: &Params) -> Result<(), RpcError> {
 
 async fn cert_update(run: Run) -> Result<Value, JobError> {
     let text = |name: &str| run.str_param(name).unwrap_or_default().to_owned();
-    let input = CertificateCheckRequest {
+    let input = ServerCertificateValidationRequest {
         key: text("key"),
         cert: text("cert"),
         ca: run.str_param("ca").map(str::to_owned),

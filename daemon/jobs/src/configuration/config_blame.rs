@@ -1,6 +1,6 @@
 //! `config_blame`: names the job that wrote each value.
 
-use crate::path_permits::covering_permits;
+use crate::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

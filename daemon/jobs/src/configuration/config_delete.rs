@@ -1,7 +1,7 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::app_section_writes::{check_app_path, check_expected_revision, path_param_write_lock};
-use crate::path_permits::covering_permits;
+use crate::app_config_writes::{check_app_path, check_expected_revision, path_param_write_lock};
+use crate::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};

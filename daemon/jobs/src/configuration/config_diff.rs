@@ -1,8 +1,8 @@
 //! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::config_at_revision;
-use crate::app_section_writes::secret_commitment_digest;
-use crate::path_permits::{covering_permits, permitted_paths};
+use crate::app_config_writes::secret_commitment_digest;
+use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};

@@ -1,6 +1,6 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
-use crate::path_permits::covering_permits;
+use crate::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};

@@ -1,9 +1,9 @@
 //! `config_log`: lists revisions with author, time and reason.
 
+use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::error::invalid_param;
-use crate::job_subject::is_bookkeeping_job;
-use crate::path_permits::{covering_permits, permitted_paths};
-use crate::reader::{ConfigChangeQuery, HistoryReader, HistoryScanCoverage};
+use crate::job_affected_resources::is_bookkeeping_job;
+use crate::reader::{ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
@@ -69,41 +69,41 @@ pub(crate) static JOB: Job = Job {
 };
 
 #[derive(Clone, Copy)]
-enum ConfigLogSinceBound {
+enum ConfigLogSinceParam {
     Revision(u64),
     Time(Time),
 }
 
-impl ConfigLogSinceBound {
-    fn parse(text: &str) -> Option<ConfigLogSinceBound> {
-        let revision = text.parse().ok().map(ConfigLogSinceBound::Revision);
-        revision.or_else(|| Time::parse(text).map(ConfigLogSinceBound::Time))
+impl ConfigLogSinceParam {
+    fn parse(text: &str) -> Option<ConfigLogSinceParam> {
+        let revision = text.parse().ok().map(ConfigLogSinceParam::Revision);
+        revision.or_else(|| Time::parse(text).map(ConfigLogSinceParam::Time))
     }
 
     fn includes(self, revision: u64, time: Option<Time>) -> bool {
         match self {
-            ConfigLogSinceBound::Revision(first) => revision >= first,
-            ConfigLogSinceBound::Time(first) => time.is_none_or(|time| time >= first),
+            ConfigLogSinceParam::Revision(first) => revision >= first,
+            ConfigLogSinceParam::Time(first) => time.is_none_or(|time| time >= first),
         }
     }
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let since = params.get("since").and_then(Value::as_str);
-    if since.is_some_and(|text| ConfigLogSinceBound::parse(text).is_none()) {
+    if since.is_some_and(|text| ConfigLogSinceParam::parse(text).is_none()) {
         let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
     Ok(())
 }
 
-fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
+fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let limit = run.int_param("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
     let since = run
         .str_param("since")
-        .and_then(ConfigLogSinceBound::parse)
-        .unwrap_or(ConfigLogSinceBound::Revision(0));
+        .and_then(ConfigLogSinceParam::parse)
+        .unwrap_or(ConfigLogSinceParam::Revision(0));
     let before = run.int_param("before").map(|revision| revision.unsigned_abs() - 1);
     let mut query = ConfigChangeQuery {
         path: path.clone(),
@@ -111,8 +111,8 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         ..ConfigChangeQuery::default()
     };
     match since {
-        ConfigLogSinceBound::Revision(first) => query.first_revision = first,
-        ConfigLogSinceBound::Time(first) => query.since = Some(first),
+        ConfigLogSinceParam::Revision(first) => query.first_revision = first,
+        ConfigLogSinceParam::Time(first) => query.since = Some(first),
     }
     let is_holder = permitted_paths(run, "config_log").is_some();
     let summarize = match (run.bool_param("details", false), run.bool_param("values", false)) {

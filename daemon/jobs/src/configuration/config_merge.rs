@@ -1,11 +1,11 @@
 //! `config_merge`: merges a patch below `app`.
 
-use crate::app_section_writes::{
+use crate::app_config_writes::{
     apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key,
 };
+use crate::config_path_permits::covering_permits;
 use crate::error::invalid_param;
-use crate::path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};

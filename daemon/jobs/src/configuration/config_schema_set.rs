@@ -1,6 +1,6 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::app_section_writes::{check_app_path, child_path};
+use crate::app_config_writes::{check_app_path, child_path};
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

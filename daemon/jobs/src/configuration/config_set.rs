@@ -1,10 +1,10 @@
 //! `config_set`: sets a value below `app`.
 
-use crate::app_section_writes::{
+use crate::app_config_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key, write_value_sealing_secrets,
 };
-use crate::path_permits::covering_permits;
+use crate::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};

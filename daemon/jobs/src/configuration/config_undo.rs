@@ -2,8 +2,8 @@
 
 use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
+use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::configuration::rollback_rules;
-use crate::path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;

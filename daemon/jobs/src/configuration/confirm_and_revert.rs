@@ -7,7 +7,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::unconfirmed_changes::{
-    CommitConfirmedPathUndoEntry, ConfigValueBeforeChange, UnconfirmedChange,
+    ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedChangeUndoEntry,
     no_unconfirmed_change_message,
 };
 use tiebeam_core::{ConfigPath, feature_level};
@@ -91,7 +91,7 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
 fn is_unmodified_since_change(
     run: &Run,
     at: &ConfigPath,
-    changed: &CommitConfirmedPathUndoEntry,
+    changed: &UnconfirmedChangeUndoEntry,
 ) -> bool {
     run.last_change_revision(at);
     let config = &run.state().config;

@@ -5,7 +5,7 @@
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
 //! `then` has commitments in place of secrets, while `now` has the sealed secrets.
 
-use crate::app_section_writes::secret_commitment_digest;
+use crate::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config_tree::sealed_secret_digest;

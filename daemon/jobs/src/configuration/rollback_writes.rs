@@ -3,7 +3,7 @@
 //! [`crate::configuration::rollback_rules`] chooses the values to restore. This module writes them
 //! to the draft, one value per subtree, and only if they differ from the current ones.
 
-use crate::app_section_writes::{secret_paths, value_at, without_secrets};
+use crate::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::configuration::rollback_rules;
 use crate::{JobError, Run};

@@ -1,7 +1,7 @@
 //! The parameters that the jobs on backups share: the remote volume, the level and the expiry.
 
 use super::database_lookup::{self, database_name};
-use crate::backup_stores::{can_hold_backups, find_remote_volume};
+use crate::backup_store_lookup::{can_hold_backups, find_remote_volume};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;

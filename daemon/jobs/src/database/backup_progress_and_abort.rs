@@ -3,13 +3,13 @@
 use super::backup_params;
 use super::database_lookup::{self, database_name};
 use super::db_backup_start::{self, DatabaseBackupPlan, PLAN_KEY};
-use crate::data_volumes::DataVolumeNodeRequestSender;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::job_declaration::{JobDeclaration, no_locks};
-use tiebeam_databases::volume_node_requests::VolumeOperation;
+use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 
 const POLL_INTERVAL_MS: u64 = 50;
 
@@ -53,7 +53,7 @@ async fn db_backup_progress(run: Run) -> Result<Value, JobError> {
     let mut percent: u8 = 0;
     if let Some(Ok(plan)) = job.recorded.get(PLAN_KEY).map(DatabaseBackupPlan::deserialize) {
         let question =
-            VolumeOperation::BackupProgress { directory: plan.options.instance.directory };
+            DatabaseNodeOperation::BackupProgress { directory: plan.options.instance.directory };
         percent = DataVolumeNodeRequestSender::for_database(&run, &database)
             .query(plan.primary, question)
             .await?;

@@ -1,7 +1,7 @@
 //! Finds the database that a job names, and declines the job if the database is in the wrong state
 //! for it.
 
-use crate::database_handle::DatabaseHandle;
+use crate::database_handle::JobDatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -10,7 +10,7 @@ use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase, restarts_lock_path};
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 use tiebeam_proto::RpcError;
 
 const TIMEOUT_MAX_S: i64 = 86_400;
@@ -82,16 +82,16 @@ pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDa
 }
 
 /// The database that the job names.
-pub(super) fn database_handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
+pub(super) fn database_handle_from_params(run: &Run) -> Result<JobDatabaseHandle<'_>, JobError> {
     let database = find_database(&run.state(), run.params())?;
-    Ok(DatabaseHandle::new(run, &database).with_timeout_param())
+    Ok(JobDatabaseHandle::new(run, &database).with_timeout_param())
 }
 
 /// Returns the database's current health. Declines the job if the database has no data yet, or is
 /// on hold after a recovery or restore of the cluster.
 pub(super) async fn ensure_initialized_and_not_held(
-    database: &DatabaseHandle<'_>,
-) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    database: &JobDatabaseHandle<'_>,
+) -> Result<DatabaseHealthView, JobError> {
     let health = database.health().await?;
     if health.database.is_held_after_recovery() || health.database.failover.is_none() {
         let problems = health.problems(&database.run.state());
@@ -104,8 +104,8 @@ pub(super) async fn ensure_initialized_and_not_held(
 /// Returns the node of the database's primary. Declines the job unless the primary is running and
 /// its node's agent responds.
 pub(super) fn require_running_primary(
-    database: &DatabaseHandle<'_>,
-    health: &DatabaseWithInstanceStatuses,
+    database: &JobDatabaseHandle<'_>,
+    health: &DatabaseHealthView,
 ) -> Result<u32, JobError> {
     let name = &database.name;
     match health.primary() {
@@ -119,10 +119,7 @@ pub(super) fn require_running_primary(
 }
 
 /// Declines the job unless all instances that could take writes have stopped.
-pub(super) fn ensure_stopped(
-    health: &DatabaseWithInstanceStatuses,
-    purpose: &str,
-) -> Result<(), JobError> {
+pub(super) fn ensure_stopped(health: &DatabaseHealthView, purpose: &str) -> Result<(), JobError> {
     if health.run_state() == DatabaseRunState::Setup {
         return Ok(());
     }
@@ -130,7 +127,7 @@ pub(super) fn ensure_stopped(
     Err(JobError::Declined(format!("{purpose} needs {name} to be stopped: use db_stop first")))
 }
 
-pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseWithInstanceStatuses) {
+pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseHealthView) {
     let offline =
         health.instances.keys().filter(|n| health.role(**n) == PostgresInstanceRole::Offline);
     for node in offline {

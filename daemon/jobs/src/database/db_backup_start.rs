@@ -3,18 +3,20 @@
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
 use super::{backup_lookup, db_set, rolling_restart};
-use crate::backup_stores::{list_stored_backups, remote_volume_operation};
-use crate::data_volumes::{DataVolumeNodeRequestSender, is_online};
-use crate::database_handle::{DatabaseHandle, declined_to_failed};
+use crate::backup_store_lookup::{list_stored_backups, remote_volume_operation};
+use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
+use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
-use tiebeam_databases::backup_requests::{DatabaseBackupOptions, DatabaseBackupStoreOperation};
+use tiebeam_databases::backup_upgrade_node_requests::{
+    DatabaseBackupOptions, DatabaseBackupStoreOperation,
+};
 use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::wal_archive::WalArchiveConfig;
+use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -55,7 +57,7 @@ pub(super) struct DatabaseBackupPlan {
     is_new_archive: bool,
 }
 
-async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
+async fn plan_backup(database: &JobDatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
     let run = database.run;
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
@@ -112,7 +114,7 @@ async fn check_standbys_reach_wal_archive(
 }
 
 async fn start_wal_archiving(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     resolved: &ResolvedDatabase,
     plan: &DatabaseBackupPlan,
 ) -> Result<(), JobError> {

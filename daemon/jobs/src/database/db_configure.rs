@@ -4,8 +4,8 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterValidator};
 use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
-use crate::data_volumes::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::{DatabaseHandle, declined_to_failed};
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
+use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,9 +13,11 @@ use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, DatabaseOwnerPasswordChange,
+};
 use tiebeam_databases::size_units::format_size;
-use tiebeam_databases::volume_node_requests::{DatabaseOwnerPasswordChange, VolumeOperation};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -46,7 +48,7 @@ pub(crate) static JOB: Job = Job {
             .with_range(0, i32::MAX as i64),
             Param {
                 about: "a user id and a group id, which are only recorded",
-                ..data_volumes::OWNER
+                ..data_volume_access::OWNER
             },
             Param::optional(
                 "restart",
@@ -95,10 +97,10 @@ struct DatabaseReconfigurationPlan {
 fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, JobError> {
     let mut new = old.clone();
     if run.param("mem_size").is_some() {
-        new.memory = format_size(data_volumes::size_param(run.params(), "mem_size")?);
+        new.memory = format_size(data_volume_access::size_param(run.params(), "mem_size")?);
     }
     if run.param("owner").is_some() {
-        new.owner = data_volumes::owner_param(run.params())?;
+        new.owner = data_volume_access::owner_param(run.params())?;
     }
     new.port = run.int_param("port").and_then(|port| port.try_into().ok()).unwrap_or(old.port);
     new.strict = run.bool_param("strict", old.strict);
@@ -133,13 +135,13 @@ async fn merge_postgres_parameters(
 /// PostgreSQL parameters.
 async fn check_config_on_nodes(
     requester: &DataVolumeNodeRequestSender<'_>,
-    health: &DatabaseWithInstanceStatuses,
+    health: &DatabaseHealthView,
     new: &DatabaseConfig,
 ) -> Result<(), JobError> {
     let old = &health.database;
     let changed = ResolvedDatabase { config: new.clone(), ..old.clone() };
     let nodes = new.all_configured_nodes().into_iter();
-    for node in nodes.filter(|node| data_volumes::is_online(requester.run, *node)) {
+    for node in nodes.filter(|node| data_volume_access::is_online(requester.run, *node)) {
         if new.memory != old.config.memory || new.port != old.config.port {
             let found = node_capacity_checks::inspect_node(requester, node, &[new.port]).await?;
             node_capacity_checks::check_memory(requester, node, &found, new)?;
@@ -155,7 +157,8 @@ async fn check_config_on_nodes(
         let parameters = changed.tuning_parameters();
         if parameters != old.tuning_parameters() && new.active.contains(&node) {
             let directory = old.directory_name();
-            let check = VolumeOperation::CheckStart { directory, version: new.version, parameters };
+            let check =
+                DatabaseNodeOperation::CheckStart { directory, version: new.version, parameters };
             if let Some(error) = requester.query::<Option<String>>(node, check).await? {
                 let why = format!("the instance could not start: {error}; change the parameters");
                 return Err(requester.decline(node, why));
@@ -166,7 +169,7 @@ async fn check_config_on_nodes(
 }
 
 async fn plan_change(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
 ) -> Result<DatabaseReconfigurationPlan, JobError> {
     let run = database.run;
     database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -191,7 +194,8 @@ async fn plan_change(
     let password_node = primary.transpose()?;
     let requester = DataVolumeNodeRequestSender::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
-    let node = nodes.min_by_key(|node| !data_volumes::is_online(run, *node)).unwrap_or_default();
+    let node =
+        nodes.min_by_key(|node| !data_volume_access::is_online(run, *node)).unwrap_or_default();
     let check = PostgresParameterValidator { requester: &requester, node, version: old.version };
     let mut warnings = Vec::new();
     new.parameters = merge_postgres_parameters(&check, &old, &mut warnings).await?;
@@ -203,11 +207,11 @@ async fn plan_change(
     Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, warnings })
 }
 
-async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
+async fn set_password(database: &JobDatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
     let run = database.run;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let password = run.str_param("password").unwrap_or_default();
-    let change = VolumeOperation::SetAdminPassword(DatabaseOwnerPasswordChange {
+    let change = DatabaseNodeOperation::SetAdminPassword(DatabaseOwnerPasswordChange {
         version: resolved.config.version,
         port: resolved.config.port,
         password: password.to_owned(),

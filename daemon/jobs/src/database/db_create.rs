@@ -1,10 +1,10 @@
 //! `db_create`: creates a PostgreSQL database with its standbys.
 
-use super::creation_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::database_lookup::{self, database_name};
+use super::db_create_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::db_set;
-use crate::data_volumes::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
-use crate::database_handle::DatabaseHandle;
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
+use crate::database_handle::JobDatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
@@ -13,8 +13,8 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
     DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
 };
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
-use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
 
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
@@ -66,20 +66,20 @@ pub(crate) static JOB: Job = Job {
                 "seconds for which a node is offline before a reserve replaces it (default: 600)",
             )
             .with_range(0, i32::MAX as i64),
-            data_volumes::OWNER,
+            data_volume_access::OWNER,
             ignored_legacy_param("cluster"),
             ignored_legacy_param("enable_auditing"),
         ],
         examples: &[r#"{"db_name": "shop", "data_volume_name": "pg", "nodes": [11, 12, 13],
             "num_active_nodes": 3, "mem_size": "16 GiB"}"#],
         locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
-        precheck: creation_checks::check_params,
+        precheck: db_create_checks::check_params,
         state_check: |state, _, params| {
-            creation_checks::check_database_name(state, params)?;
-            data_volumes::find_volume(state, params, VOLUME_FIELDS).map(drop)
+            db_create_checks::check_database_name(state, params)?;
+            data_volume_access::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },
         targets: |state, _, params| {
-            let mut targets = data_volumes::volume_job_targets(state, params, VOLUME_FIELDS)?;
+            let mut targets = data_volume_access::volume_job_targets(state, params, VOLUME_FIELDS)?;
             if params.contains_key("nodes") {
                 targets.nodes =
                     crate::node_selector::job_targets_from_nodes(state, params, "nodes")?.nodes;
@@ -94,12 +94,12 @@ pub(crate) static JOB: Job = Job {
 async fn db_create(run: Run) -> Result<Value, JobError> {
     let name = database_name(run.params());
     let (volume_name, volume) =
-        data_volumes::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
+        data_volume_access::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
     let requester =
         DataVolumeNodeRequestSender { run: &run, disk: &volume.disk, volume: &volume_name };
-    let checks = creation_checks::plan_new_database(&requester, &volume);
+    let checks = db_create_checks::plan_new_database(&requester, &volume);
     let plan: NewDatabasePlan = run.memoize_across_reruns("plan", checks).await?;
-    data_volumes::warn_about_ignored_params(&run, JOB.declaration.params);
+    data_volume_access::warn_about_ignored_params(&run, JOB.declaration.params);
     plan.warnings.iter().for_each(|warning| run.warn(warning));
     let id = plan.config.id.as_str();
     let admin_password = match run.str_param("password") {
@@ -117,7 +117,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         volume: volume.clone(),
         ..ResolvedDatabase::default()
     };
-    let handle = DatabaseHandle::new(&run, &database);
+    let handle = JobDatabaseHandle::new(&run, &database);
     db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
     let options = NewPostgresDataDirOptions {
@@ -132,7 +132,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         // Remove the partly created database. Ignore cleanup errors, so that the original error is
         // reported. Anything that is left behind is later reported under `problems`, in the
         // cluster's or the database's status.
-        let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
+        let remove = DatabaseNodeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
         let _ = db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await;
         return Err(error);
@@ -158,17 +158,17 @@ async fn create_directories(
     options: NewPostgresDataDirOptions,
 ) -> Result<(), JobError> {
     for node in &plan.nodes_outside_volume {
-        requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
+        requester.run_command("volume", *node, DatabaseNodeOperation::CreateVolume).await?;
     }
-    requester.run_command("initdb", first, VolumeOperation::CreateInstance(options)).await
+    requester.run_command("initdb", first, DatabaseNodeOperation::CreateInstance(options)).await
 }
 
 /// Waits until the new database's instances are ready. If the wait times out but the primary takes
 /// writes, the job succeeds with a warning. A failed job would never show the generated admin
 /// password.
 async fn wait_for_instances(
-    database: &DatabaseHandle<'_>,
-) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    database: &JobDatabaseHandle<'_>,
+) -> Result<DatabaseHealthView, JobError> {
     let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
     let health = database.health().await?;
@@ -181,7 +181,7 @@ async fn wait_for_instances(
     Ok(health)
 }
 
-fn is_creation_complete(health: &DatabaseWithInstanceStatuses) -> bool {
+fn is_creation_complete(health: &DatabaseHealthView) -> bool {
     let database = &health.database;
     let Some(state) = &database.failover else { return false };
     if !database.config.running {

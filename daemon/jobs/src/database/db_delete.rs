@@ -2,8 +2,8 @@
 
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
-use crate::data_volumes::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::DatabaseHandle;
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
+use crate::database_handle::JobDatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::directories_lock_path;
 use tiebeam_databases::database_health::DatabaseRunState;
-use tiebeam_databases::volume_node_requests::VolumeOperation;
+use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -63,14 +63,14 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
         }
     }
     let nodes = database.agent_nodes().into_iter();
-    let (online, offline) = nodes.partition(|node| data_volumes::is_online(run, *node));
+    let (online, offline) = nodes.partition(|node| data_volume_access::is_online(run, *node));
     let epoch = database.failover.as_ref().map_or(0, |failover| failover.epoch);
     Ok(DatabaseDeletionPlan { epoch, online, offline })
 }
 
 async fn db_delete(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::find_database(&run.state(), run.params())?;
-    let handle = DatabaseHandle::new(&run, &database);
+    let handle = JobDatabaseHandle::new(&run, &database);
     let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
     handle.propose_step(plan.epoch, DatabaseFailoverStep::Deleted).await?;
     if run.environment().latest_state().databases.contains_key(&handle.id) {
@@ -80,7 +80,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
     let requester = DataVolumeNodeRequestSender::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
-        let remove = VolumeOperation::RemoveInstance { directory: directory.clone() };
+        let remove = DatabaseNodeOperation::RemoveInstance { directory: directory.clone() };
         match requester.run_command("remove", node, remove).await {
             Err(JobError::Failed(why)) if run.bool_param("force", false) => run.warn(why),
             result => result?,

@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::{db_create, db_set};
-use crate::database_handle::{DatabaseHandle, database_accepts_writes};
+use crate::database_handle::{JobDatabaseHandle, database_accepts_writes};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tiebeam_core::database_failover::{
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -49,7 +49,7 @@ struct ManualDatabaseFailoverPlan {
 
 /// The nodes whose reports the primary election needs, but which cannot report now.
 fn instances_blocking_election(
-    health: &DatabaseWithInstanceStatuses,
+    health: &DatabaseHealthView,
     state: &DatabaseFailoverState,
     needs: FailoverElectionQuorum,
 ) -> Vec<u32> {
@@ -110,8 +110,8 @@ async fn plan_election(run: &Run) -> Result<ManualDatabaseFailoverPlan, JobError
 /// Starts a database that is on hold after a recovery or restore of the cluster. A restore without
 /// the cluster's keys loses the stored passwords. In that case a new superuser password is
 /// generated, and the new primary's agent sets it in PostgreSQL.
-async fn start_held_database(database: &DatabaseHandle<'_>) -> Result<(), JobError> {
-    let DatabaseHandle { run, name, id, .. } = database;
+async fn start_held_database(database: &JobDatabaseHandle<'_>) -> Result<(), JobError> {
+    let JobDatabaseHandle { run, name, id, .. } = database;
     let mut change = json!({"set": {"running": true, "stop_immediately": null}});
     if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
         let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;

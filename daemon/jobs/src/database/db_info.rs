@@ -9,7 +9,7 @@ use tiebeam_core::State;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::node_host;
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 use tiebeam_proto::time::Time;
 
 pub(crate) static JOB: Job = Job {
@@ -74,7 +74,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     }))
 }
 
-fn describe_instance(state: &State, health: &DatabaseWithInstanceStatuses, node: u32) -> Value {
+fn describe_instance(state: &State, health: &DatabaseHealthView, node: u32) -> Value {
     let status = health.status(node);
     let lag_bytes = health.primary().and_then(|(primary, status)| {
         if primary == node { Some(0) } else { status.standbys.get(&node).copied() }

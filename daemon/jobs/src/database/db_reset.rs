@@ -1,13 +1,13 @@
 //! `db_reset`: replaces the data of a stopped database by an empty database.
 
-use super::data_replacement::{self, DatabaseSeedNode};
+use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use crate::data_volumes::DataVolumeNodeRequestSender;
-use crate::database_handle::DatabaseHandle;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::database_handle::JobDatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
+use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,12 +17,12 @@ pub(crate) static JOB: Job = Job {
             stay, and the database stays stopped. Each instance keeps its old data directory for \
             7 days.",
         params: &[DB_NAME, TIMEOUT],
-        ..data_replacement::DECLARATION
+        ..data_directory_replacement::DECLARATION
     },
     run: |run| Box::pin(db_reset(run)),
 };
 
-async fn plan_reset(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
+async fn plan_reset(database: &JobDatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     database_lookup::ensure_stopped(&health, "db_reset")?;
     DatabaseSeedNode::choose(database, &health)
@@ -34,7 +34,7 @@ async fn db_reset(run: Run) -> Result<Value, JobError> {
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let version = resolved.config.version;
     let options = NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), version);
-    let create = VolumeOperation::CreateInstance(options);
+    let create = DatabaseNodeOperation::CreateInstance(options);
     DataVolumeNodeRequestSender::for_database(&run, &resolved)
         .run_command("initdb", seed.node, create)
         .await?;

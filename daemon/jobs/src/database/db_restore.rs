@@ -1,25 +1,25 @@
 //! `db_restore`: replaces the data of a stopped database by a backup, or by its state at a time.
 
 use super::backup_lookup::{self, RemoteVolumeBackups};
-use super::data_replacement::{self, DatabaseSeedNode};
+use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use crate::backup_stores::remote_volume_operation;
-use crate::data_volumes::DataVolumeNodeRequestSender;
-use crate::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
+use crate::backup_store_lookup::remote_volume_operation;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::database_handle::{JobDatabaseHandle, database_accepts_writes, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, restorable_ranges_us};
-use tiebeam_databases::backup_requests::{
+use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
     DatabaseRestoreResult,
 };
 use tiebeam_databases::database_config;
-use tiebeam_databases::volume_node_requests::{NewPostgresDataDirOptions, VolumeOperation};
-use tiebeam_databases::wal_archive::WalArchiveConfig;
+use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -56,7 +56,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"db_name": "shop", "time": "2026-11-21T14:01:59+01:00"}"#],
         precheck: |params| restore_target(params).map(drop),
         since_level: feature_level::BACKUPS,
-        ..data_replacement::DECLARATION
+        ..data_directory_replacement::DECLARATION
     },
     run: |run| Box::pin(db_restore(run)),
 };
@@ -83,7 +83,9 @@ struct DatabaseRestorePlan {
     backup: DatabaseBackupCatalogEntry,
 }
 
-async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
+async fn choose_restore_node(
+    database: &JobDatabaseHandle<'_>,
+) -> Result<DatabaseSeedNode, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     if health.database.config.running || !database.run.bool_param("force", false) {
         database_lookup::ensure_stopped(&health, "db_restore")?;
@@ -96,13 +98,13 @@ async fn choose_restore_node(database: &DatabaseHandle<'_>) -> Result<DatabaseSe
 async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
     let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
     let find_primary = async {
-        let health = DatabaseHandle::new(run, &source).health().await?;
+        let health = JobDatabaseHandle::new(run, &source).health().await?;
         Ok(health.database.active_wal_archive().and(health.primary()).map(|(node, _)| node))
     };
     let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
         return Ok(());
     };
-    let commit = VolumeOperation::ArchiveCommit((&source).into());
+    let commit = DatabaseNodeOperation::ArchiveCommit((&source).into());
     match DataVolumeNodeRequestSender::for_database(run, &source)
         .run_command("commit", primary, commit)
         .await
@@ -209,7 +211,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
     }
     let database = database_lookup::find_database(&state, run.params())?;
     let requester = DataVolumeNodeRequestSender::for_database(run, &database);
-    data_replacement::check_version_and_disk_space(
+    data_directory_replacement::check_version_and_disk_space(
         &requester,
         &database,
         backup.version,

@@ -3,7 +3,7 @@
 use super::backup_schedule_jobs::{backup_schedules, schedule_path};
 use super::database_lookup::{self, DB_NAME};
 use super::node_capacity_checks::database_using_port;
-use crate::database_handle::DatabaseHandle;
+use crate::database_handle::JobDatabaseHandle;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -44,7 +44,7 @@ pub(crate) static JOB: Job = Job {
 /// Runs `db_set` as a child job, with `params` plus the database's name and id. `key` identifies
 /// the child within the parent job.
 pub(super) async fn run_db_set_job(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     key: &str,
     mut params: Value,
 ) -> Result<(), JobError> {
@@ -57,7 +57,7 @@ pub(super) async fn run_db_set_job(
 
 /// Writes the fields in which `new` differs from `old`, unless another job has changed them since.
 pub(super) async fn write_changed_fields(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     key: &str,
     old: &DatabaseConfig,
     new: &DatabaseConfig,
@@ -153,7 +153,7 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
 fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let state = run.state();
-    super::creation_checks::check_database_name(&state, run.params())?;
+    super::db_create_checks::check_database_name(&state, run.params())?;
     if !run.has_config_path(&path(&[VOLUMES_SECTION, &config.volume])) {
         return Err(JobError::Conflict(format!("the volume {} was deleted", config.volume)));
     }

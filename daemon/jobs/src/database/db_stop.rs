@@ -7,7 +7,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_stop(run)),
 };
 
-fn has_stopped(health: &DatabaseWithInstanceStatuses) -> Result<bool, JobError> {
+fn has_stopped(health: &DatabaseHealthView) -> Result<bool, JobError> {
     ensure_desired_run_state(health, false)?;
     let is_settled = |node: &u32| {
         health.has_stopped(*node)

@@ -1,12 +1,12 @@
 //! `db_switchover`: makes a standby the primary, without a crash of the old one.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use crate::database_handle::DatabaseHandle;
+use crate::database_handle::JobDatabaseHandle;
 use crate::database_switchover::PostgresRestartRequest;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -32,8 +32,8 @@ pub(crate) static JOB: Job = Job {
 
 /// Plans a switchover to the standby with the least lag among `allowed`.
 pub(super) fn plan_switchover(
-    database: &DatabaseHandle<'_>,
-    health: &DatabaseWithInstanceStatuses,
+    database: &JobDatabaseHandle<'_>,
+    health: &DatabaseHealthView,
     mut allowed: Vec<u32>,
 ) -> Result<PostgresRestartRequest, JobError> {
     let primary = database_lookup::require_running_primary(database, health)?;
@@ -50,7 +50,7 @@ pub(super) fn plan_switchover(
 }
 
 async fn plan_requested_switchover(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
 ) -> Result<PostgresRestartRequest, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;

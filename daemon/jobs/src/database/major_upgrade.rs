@@ -1,21 +1,21 @@
 //! `db_configure` with `version`: upgrades a stopped database to a newer PostgreSQL.
 
-use super::data_replacement::{self, DatabaseSeedNode};
+use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup;
-use crate::data_volumes::DataVolumeNodeRequestSender;
-use crate::database_handle::DatabaseHandle;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::database_handle::JobDatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_databases::backup_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
+use tiebeam_databases::backup_upgrade_node_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
-use tiebeam_databases::size_units::format_size;
-use tiebeam_databases::volume_node_requests::{
-    NewPostgresDataDirOptions, VERSION_MIN, VolumeOperation,
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, NewPostgresDataDirOptions, VERSION_MIN,
 };
+use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
 /// The version to upgrade to, if the job has one.
@@ -39,23 +39,24 @@ fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUp
 /// of `pg_upgrade --check`. The database may be running.
 async fn run_upgrade_prechecks(
     run: &Run,
-    health: &DatabaseWithInstanceStatuses,
+    health: &DatabaseHealthView,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let database = &health.database;
     let state = database.failover.clone().unwrap_or_default();
     let requester = DataVolumeNodeRequestSender::for_database(run, database);
-    data_replacement::check_version_and_disk_space(&requester, database, version, 0).await?;
+    data_directory_replacement::check_version_and_disk_space(&requester, database, version, 0)
+        .await?;
     let parameters = database.config.parameters.clone();
-    let check = VolumeOperation::CheckParameters { version, parameters };
+    let check = DatabaseNodeOperation::CheckParameters { version, parameters };
     let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;
     if let Some((name, error)) = refused.first_key_value() {
         let why = format!("PostgreSQL {version}: {error}; remove {name} by `params_delete`");
         return Err(JobError::Declined(why));
     }
-    let check = VolumeOperation::CheckUpgrade(upgrade_options(run, database, version));
+    let check = DatabaseNodeOperation::CheckUpgrade(upgrade_options(run, database, version));
     let checked: PgUpgradeCheckResult = requester.query(state.last, check).await?;
-    data_replacement::check_version_and_disk_space(
+    data_directory_replacement::check_version_and_disk_space(
         &requester,
         database,
         version,
@@ -66,7 +67,7 @@ async fn run_upgrade_prechecks(
 }
 
 async fn plan_upgrade(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -75,7 +76,7 @@ async fn plan_upgrade(
 }
 
 pub(super) async fn upgrade(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     version: u32,
 ) -> Result<Value, JobError> {
     let run = database.run;
@@ -106,10 +107,10 @@ pub(super) async fn upgrade(
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
     if checked.is_upgraded {
-        data_replacement::set_postgres_version(database, version).await?;
+        data_directory_replacement::set_postgres_version(database, version).await?;
         return Ok(done);
     }
-    let upgrade = VolumeOperation::Upgrade(upgrade_options(run, &resolved, version));
+    let upgrade = DatabaseNodeOperation::Upgrade(upgrade_options(run, &resolved, version));
     DataVolumeNodeRequestSender::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;

@@ -1,14 +1,14 @@
 //! Checks that a node can take an instance: its PostgreSQL, disk space, memory and port.
 
 use crate::JobError;
-use crate::data_volumes::DataVolumeNodeRequestSender;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
 use std::collections::BTreeMap;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::size_units::{format_size, parse_size};
-use tiebeam_databases::volume_node_requests::{
-    DatabasePlacementNodeFacts, NOT_INSTALLED, VolumeOperation,
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, DatabasePlacementNodeFacts, NOT_INSTALLED,
 };
+use tiebeam_databases::size_units::{format_size, parse_size};
 
 /// The free disk space that a new instance needs. It is twice the threshold below which a database
 /// becomes read-only.
@@ -21,7 +21,7 @@ pub(super) async fn inspect_node(
     node: u32,
     ports: &[u16],
 ) -> Result<DatabasePlacementNodeFacts, JobError> {
-    let inspect = VolumeOperation::Inspect { ports: ports.to_vec() };
+    let inspect = DatabaseNodeOperation::Inspect { ports: ports.to_vec() };
     let found: DatabasePlacementNodeFacts = requester.query(node, inspect).await?;
     if found.versions.is_empty() {
         return Err(requester.decline(node, NOT_INSTALLED));

@@ -3,13 +3,13 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
-use crate::data_volumes::DataVolumeNodeRequestSender;
+use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_databases::database_config::INSTANCES_MAX;
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
-use tiebeam_databases::volume_node_requests::VolumeOperation;
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 
 const WITH_NODE_LIST: JobDeclaration = JobDeclaration {
     params: &[DB_NAME, Param::mandatory("node_list", ParamType::Nodes, "the nodes"), TIMEOUT],
@@ -84,10 +84,7 @@ pub(crate) static ENLARGE: Job = Job {
 };
 
 /// Whether the nodes that became active have caught up, and those that left have stopped.
-fn is_node_change_complete(
-    health: &DatabaseWithInstanceStatuses,
-    change: &DatabaseNodeChangePlan,
-) -> bool {
+fn is_node_change_complete(health: &DatabaseHealthView, change: &DatabaseNodeChangePlan) -> bool {
     let config = &health.database.config;
     let is_primary = |node| health.primary().is_some_and(|(primary, _)| primary == node);
     let has_followed = |node: &u32| match config.active.contains(node) {
@@ -108,17 +105,17 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     for node in &change.without_volume {
-        requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
+        requester.run_command("volume", *node, DatabaseNodeOperation::CreateVolume).await?;
     }
     if let Some(switchover) = change.switchover {
         switchover.switch_over_to_preferred_standby(&database).await?;
     }
     db_set::write_changed_fields(&database, "nodes", &change.old, &change.new).await?;
     for node in &change.empty_directories {
-        let remove = VolumeOperation::RemoveInstance { directory: resolved.directory_name() };
+        let remove = DatabaseNodeOperation::RemoveInstance { directory: resolved.directory_name() };
         requester.run_command("remove", *node, remove).await?;
     }
-    let is_done = |health: &DatabaseWithInstanceStatuses| {
+    let is_done = |health: &DatabaseHealthView| {
         let has_left =
             |node: &u32| change.old.active.contains(node) && !change.new.active.contains(node);
         match &health.database.failover {

@@ -2,13 +2,13 @@
 //! database's health allows the change.
 
 use super::{database_lookup, db_switchover, node_capacity_checks};
-use crate::data_volumes::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::DatabaseHandle;
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
+use crate::database_handle::JobDatabaseHandle;
 use crate::database_switchover::PostgresRestartRequest;
 use crate::{JobError, node_selector};
 use serde::{Deserialize, Serialize};
 use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
 
 #[derive(Clone, Copy)]
 pub(super) enum DatabaseNodeChangeKind {
@@ -35,8 +35,8 @@ pub(super) struct DatabaseNodeChangePlan {
 
 /// Plans one change of a database's nodes, based on the database's current health.
 struct DatabaseNodeChangePlanner<'a> {
-    database: &'a DatabaseHandle<'a>,
-    health: DatabaseWithInstanceStatuses,
+    database: &'a JobDatabaseHandle<'a>,
+    health: DatabaseHealthView,
     change: DatabaseNodeChangePlan,
 }
 
@@ -164,7 +164,8 @@ impl DatabaseNodeChangePlanner<'_> {
     fn resume(&mut self) -> Result<(), JobError> {
         let mut nodes = self.requested_database_nodes()?;
         nodes.retain(|node| self.change.old.suspended.contains(node));
-        if let Some(node) = nodes.iter().find(|n| !data_volumes::is_online(self.database.run, **n))
+        if let Some(node) =
+            nodes.iter().find(|n| !data_volume_access::is_online(self.database.run, **n))
         {
             return Err(self.decline(*node, "is offline: start it first"));
         }
@@ -196,7 +197,7 @@ impl DatabaseNodeChangePlanner<'_> {
 }
 
 pub(super) async fn plan_change(
-    database: &DatabaseHandle<'_>,
+    database: &JobDatabaseHandle<'_>,
     operation: DatabaseNodeChangeKind,
 ) -> Result<DatabaseNodeChangePlan, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;

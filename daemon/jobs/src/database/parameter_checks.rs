@@ -2,26 +2,26 @@
 //! its own parameters.
 
 use crate::JobError;
-use crate::data_volumes::{self, DataVolumeNodeRequestSender};
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
+use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
-use tiebeam_databases::volume_node_requests::VolumeOperation;
 use tiebeam_proto::RpcError;
 
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
     if params.contains_key("mem_size")
-        && data_volumes::size_param(params, "mem_size")? < MEMORY_BYTES_MIN
+        && data_volume_access::size_param(params, "mem_size")? < MEMORY_BYTES_MIN
     {
         return Err(RpcError::invalid("mem_size", "a database needs at least 64 MiB"));
     }
     if params.get("password").is_some_and(|password| password == "") {
         return Err(RpcError::invalid("password", "it is empty; give one, or leave it out"));
     }
-    data_volumes::owner_param(params)?;
+    data_volume_access::owner_param(params)?;
     parse_postgres_parameters(params, "params")?;
     parse_postgres_parameters(params, "params_add").map(drop)
 }
@@ -58,7 +58,8 @@ impl PostgresParameterValidator<'_> {
         if parameters.is_empty() {
             return Ok(parameters);
         }
-        let check = VolumeOperation::CheckParameters { version, parameters: parameters.clone() };
+        let check =
+            DatabaseNodeOperation::CheckParameters { version, parameters: parameters.clone() };
         for (name, error) in requester.query::<BTreeMap<String, String>>(node, check).await? {
             let had_dash = given.get(&name).is_some_and(|given| given.had_dash);
             if !had_dash || !error.starts_with("unrecognized configuration parameter") {

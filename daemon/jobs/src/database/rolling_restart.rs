@@ -4,17 +4,17 @@
 use super::{database_lookup, db_set};
 use crate::JobError;
 use crate::database_handle::{
-    DatabaseHandle, declined_to_failed, ensure_desired_run_state, has_serving_primary,
+    JobDatabaseHandle, declined_to_failed, ensure_desired_run_state, has_serving_primary,
 };
 use crate::database_switchover::PostgresRestartRequest;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::DatabaseWithInstanceStatuses;
+use tiebeam_databases::database_health::DatabaseHealthView;
 
 const RETURN_WAIT_S: u64 = 30;
 
 /// The database's configuration with the parameter values that its primary runs with.
-pub(super) fn effective_config(health: &DatabaseWithInstanceStatuses) -> DatabaseConfig {
+pub(super) fn effective_config(health: &DatabaseHealthView) -> DatabaseConfig {
     let mut config = health.database.config.clone();
     if let Some((primary, _)) = health.primary() {
         config.parameters.extend(health.parameters_pending_restart(primary));
@@ -24,9 +24,9 @@ pub(super) fn effective_config(health: &DatabaseWithInstanceStatuses) -> Databas
 
 /// Waits until each running instance has loaded the newest configuration.
 pub(super) async fn wait_for_config_reload(
-    database: &DatabaseHandle<'_>,
-) -> Result<DatabaseWithInstanceStatuses, JobError> {
-    let has_loaded = |health: &DatabaseWithInstanceStatuses, node: u32| {
+    database: &JobDatabaseHandle<'_>,
+) -> Result<DatabaseHealthView, JobError> {
+    let has_loaded = |health: &DatabaseHealthView, node: u32| {
         let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
         loaded.is_some_and(|loaded| loaded.revision >= health.database.revision)
             || !matches!(
@@ -34,31 +34,31 @@ pub(super) async fn wait_for_config_reload(
                 PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
             )
     };
-    let have_all_loaded = |health: &DatabaseWithInstanceStatuses| {
+    let have_all_loaded = |health: &DatabaseHealthView| {
         Ok(health.instances.keys().all(|node| has_loaded(health, *node)))
     };
     database.wait_until("loaded its parameters", have_all_loaded).await
 }
 
 /// Whether the instance can be expected to stream soon, if it does not yet.
-fn may_stream_soon(health: &DatabaseWithInstanceStatuses, node: u32) -> bool {
+fn may_stream_soon(health: &DatabaseHealthView, node: u32) -> bool {
     matches!(health.role(node), PostgresInstanceRole::Starting | PostgresInstanceRole::Standby)
         && health.status(node).is_some_and(|status| status.error.is_none())
 }
 
 pub(super) struct DatabaseRollingRestart<'a> {
-    pub database: &'a DatabaseHandle<'a>,
+    pub database: &'a JobDatabaseHandle<'a>,
     /// The memory and the parameters to go back to if an instance does not start.
     pub fallback: &'a DatabaseConfig,
 }
 
 impl DatabaseRollingRestart<'_> {
     /// Restarts the standbys, and then switches over. Returns the health afterwards.
-    pub(super) async fn run(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    pub(super) async fn run(&self) -> Result<DatabaseHealthView, JobError> {
         self.restart_all().await.map_err(declined_to_failed)
     }
 
-    async fn restart_all(&self) -> Result<DatabaseWithInstanceStatuses, JobError> {
+    async fn restart_all(&self) -> Result<DatabaseHealthView, JobError> {
         let database = self.database;
         let (primary, standbys) =
             self.primary_and_streaming_standbys("standbys", |_, _| true).await?;
@@ -67,9 +67,8 @@ impl DatabaseRollingRestart<'_> {
         }
         // Restart a standby a second time if it still has pending parameters. A standby can lower a
         // limit such as `max_connections` only after the primary has lowered it.
-        let is_pending = |health: &DatabaseWithInstanceStatuses, node| {
-            !health.parameters_pending_restart(node).is_empty()
-        };
+        let is_pending =
+            |health: &DatabaseHealthView, node| !health.parameters_pending_restart(node).is_empty();
         let (_, pending) = self.primary_and_streaming_standbys("pending", is_pending).await?;
         for node in pending {
             self.restart_instance("second restart", node, primary).await?;
@@ -89,15 +88,15 @@ impl DatabaseRollingRestart<'_> {
     async fn primary_and_streaming_standbys(
         &self,
         key: &str,
-        wanted: impl Fn(&DatabaseWithInstanceStatuses, u32) -> bool,
+        wanted: impl Fn(&DatabaseHealthView, u32) -> bool,
     ) -> Result<(u32, Vec<u32>), JobError> {
         let choose = async {
             // Wait for the standbys first, because they need a moment to reconnect after the
             // primary has changed.
-            let is_following = |health: &DatabaseWithInstanceStatuses, node: &u32| {
+            let is_following = |health: &DatabaseHealthView, node: &u32| {
                 health.has_caught_up(*node) || !may_stream_soon(health, *node)
             };
-            let have_followed = |health: &DatabaseWithInstanceStatuses| {
+            let have_followed = |health: &DatabaseHealthView| {
                 ensure_desired_run_state(health, true)?;
                 Ok(health.database.config.active.iter().all(|node| is_following(health, node)))
             };
@@ -157,7 +156,7 @@ impl DatabaseRollingRestart<'_> {
         let clock = database.run.clock();
         let wait = async {
             let deadline_us = clock.cluster_time_us() + RETURN_WAIT_S * 1_000_000;
-            let is_over = |health: &DatabaseWithInstanceStatuses| {
+            let is_over = |health: &DatabaseHealthView| {
                 Ok(health.has_caught_up(node) || clock.cluster_time_us() >= deadline_us)
             };
             Ok(database.wait_until("got its standby back", is_over).await?.has_caught_up(node))
@@ -180,7 +179,7 @@ impl DatabaseRollingRestart<'_> {
             return Ok(false);
         }
         db_set::write_changed_fields(database, "take-back", &current, &restored).await?;
-        let is_back = |health: &DatabaseWithInstanceStatuses| {
+        let is_back = |health: &DatabaseHealthView| {
             let is_current = |revision| revision >= health.database.revision;
             let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
             let is_up =

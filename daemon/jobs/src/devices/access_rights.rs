@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::device_action::JobPermitScope;
-use tiebeam_core::device_permit::Permit;
-use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::access_permits::Permit;
+use tiebeam_core::device_action::PermitsCoveringJob;
+use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -24,7 +24,7 @@ pub(crate) struct CallerDevicePermits<'a> {
 
 fn device_permits<'a>(
     state: &'a State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
 ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
     state.valid_user_permits(caller.user, caller.now).filter(|(_, permit)| permit.paths.is_empty())
 }
@@ -33,7 +33,7 @@ impl<'a> CallerDevicePermits<'a> {
     /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
         state: &'a State,
-        caller: CallingUserAndTime<'_>,
+        caller: JobCaller<'_>,
         registry: &DeviceRegistry,
     ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
@@ -80,7 +80,7 @@ impl<'a> CallerDevicePermits<'a> {
 }
 
 /// The device registry, filtered to the devices that the caller may see.
-pub(crate) fn visible_registry(state: &State, caller: CallingUserAndTime<'_>) -> DeviceRegistry {
+pub(crate) fn visible_registry(state: &State, caller: JobCaller<'_>) -> DeviceRegistry {
     let registry = DeviceRegistry::from_config(&state.config);
     CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry)
 }
@@ -90,9 +90,9 @@ pub(crate) fn visible_registry(state: &State, caller: CallingUserAndTime<'_>) ->
 /// see.
 pub(crate) fn permit_scope_for_read_job(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     _: &Params,
-) -> JobPermitScope {
+) -> PermitsCoveringJob {
     let permits = device_permits(state, caller).map(|(id, _)| *id).collect();
-    JobPermitScope { permits, ..JobPermitScope::default() }
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }

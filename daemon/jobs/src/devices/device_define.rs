@@ -5,9 +5,9 @@ use super::{shared_params, status_advice};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_devices::advice_rule::DeviceStatusRemediationRule;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
+use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
 use tiebeam_proto::RpcError;
 
 /// The `what` parameter, which selects a profile, a program or an advice rule.

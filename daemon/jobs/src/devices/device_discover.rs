@@ -1,7 +1,7 @@
 //! `device_discover`: scans network addresses for Redfish BMCs.
 
-use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredSystem};
-use super::result_summary::DeviceResultSummary;
+use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredRedfishSystem};
+use super::result_summary::MultiDeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
@@ -16,7 +16,7 @@ use tiebeam_devices::device_config::{
 };
 use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
 use tiebeam_devices::probe_protocol::{
-    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
+    BmcComputerSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
@@ -165,7 +165,7 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
         run.environment()
             .report_progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     let mut rows = Vec::new();
     for (address, finding) in &findings {
         if !tally.add_failures(address, finding.failures()) {
@@ -254,9 +254,9 @@ fn build_probe_target(
 fn build_discovered_system(
     address: &str,
     finding: &DeviceCheckReport,
-    system: &BmcSystem,
+    system: &BmcComputerSystem,
     devices: &[Device],
-) -> DiscoveredSystem {
+) -> DiscoveredRedfishSystem {
     let here = ValidatedNetworkAddress::parse(address)
         .ok()
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
@@ -268,7 +268,7 @@ fn build_discovered_system(
             && (bmc.system.is_none() || bmc.system == system.system)
     };
     let device = devices.iter().map(|one| &one.target).find(is_same_device);
-    DiscoveredSystem {
+    DiscoveredRedfishSystem {
         address: address.to_owned(),
         pin: finding.pins.bmc.clone(),
         credential: finding.credential.clone(),

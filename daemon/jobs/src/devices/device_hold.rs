@@ -1,6 +1,6 @@
 //! `device_hold`: blocks other users' actions on devices.
 
-use super::result_summary::DeviceResultSummary;
+use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&["devices"]));
     let why = shared_params::str_param(run.params(), "why").trim().to_owned();
     let hold = DeviceHold { by: run.caller().to_owned(), why, ..DeviceHold::default() };
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     for Device { target, .. } in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),
         run.params(),

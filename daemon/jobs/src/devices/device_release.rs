@@ -1,6 +1,6 @@
 //! `device_release`: releases the holds (reservations) on devices.
 
-use super::result_summary::DeviceResultSummary;
+use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_release(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&["devices"]));
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     for device in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),
         run.params(),

@@ -3,19 +3,19 @@
 use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
-use super::status_advice::{self, DeviceStatusAdviser};
+use super::status_advice::{self, DeviceRemediationAdviser};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceHealthCheckReadFailure;
+use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver, SINFO};
+use tiebeam_devices::device_status_report::DeviceStatusQuery;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::{PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX};
 
@@ -89,11 +89,7 @@ fn select_device_names(
     selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
 
-fn check_params(
-    state: &State,
-    caller: CallingUserAndTime<'_>,
-    params: &Params,
-) -> Result<(), RpcError> {
+fn check_params(state: &State, caller: JobCaller<'_>, params: &Params) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     parse_status_query(&registry, params)?;
     select_device_names(&registry, params, Vec::new()).map(drop)
@@ -102,7 +98,7 @@ fn check_params(
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
 /// rather than an empty table.
 fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceHealthCheckReadFailure>>,
+    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in reports {
@@ -146,8 +142,9 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
             .await;
     let state = run.environment().latest_state();
-    let adviser =
-        query.requests_default_columns().then(|| DeviceStatusAdviser::new(&state, &run, &registry));
+    let adviser = query
+        .requests_default_columns()
+        .then(|| DeviceRemediationAdviser::new(&state, &run, &registry));
     Ok(query.build_table(&devices, findings, |device, row| {
         adviser
             .iter()

@@ -4,7 +4,7 @@
 //! If an entry that the job read has changed by the time it ends, the job probes again.
 
 use super::probe_requests;
-use super::result_summary::DeviceResultSummary;
+use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
     let checks = |_: &Device| vec![DeviceCheckKind::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
     run.last_change_revision(&path(&["profiles"]));
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
         let is_new = store_keys_and_identity(&run, &registry, name, finding)?;

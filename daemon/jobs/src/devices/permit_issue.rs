@@ -5,8 +5,8 @@ use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::device_permit::Permit;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::access_permits::Permit;
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feature_level};
@@ -81,7 +81,7 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     if let Some(name) = ["devices", "uses"].into_iter().find(|name| params.contains_key(*name)) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
     }
-    let jobs = crate::path_permits::JOBS;
+    let jobs = crate::config_path_permits::JOBS;
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }
@@ -99,11 +99,7 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
 }
 
-fn parse_permit(
-    state: &State,
-    caller: CallingUserAndTime<'_>,
-    params: &Params,
-) -> Result<Permit, RpcError> {
+fn parse_permit(state: &State, caller: JobCaller<'_>, params: &Params) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
     let permit = Permit {
         to: shared_params::str_param(params, "to").to_owned(),

@@ -2,9 +2,9 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::device_permit::Permit;
+use tiebeam_core::access_permits::Permit;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -39,7 +39,7 @@ pub(super) fn permit_to_json(
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let CallingUserAndTime { user, now } = run.caller_and_time();
+    let JobCaller { user, now } = run.caller_and_time();
     if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }

@@ -6,13 +6,13 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_status_report::DeviceStatusQuery;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::DeviceStatusQuery;
 
 /// Maximum number of devices in one request to a node. The size of a request body is limited.
 const TARGETS_MAX: usize = 1000;
@@ -22,7 +22,7 @@ const TARGETS_MAX: usize = 1000;
 pub(crate) fn online_nodes_reaching_device(
     run: &Run,
     via: &[String],
-) -> Result<Vec<u32>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<u32>, DeviceCheckFailure> {
     let (master, _) = run.cluster().master_and_term();
     if via.is_empty() {
         return Ok(vec![master]);
@@ -36,7 +36,7 @@ pub(crate) fn online_nodes_reaching_device(
 }
 
 /// The check failure for a device when all cluster nodes that can reach it are offline.
-fn no_node_online_failure() -> DeviceHealthCheckReadFailure {
+fn no_node_online_failure() -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed.into_failure("no node of `via` is online")
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn send_probe_and_return_node_id(
     run: &Run,
     via: &[String],
     survey: DevicePollRequest,
-) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), DeviceHealthCheckReadFailure> {
+) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), DeviceCheckFailure> {
     let mut first_failure = None;
     for node in online_nodes_reaching_device(run, via)? {
         match run.probe_and_image_access().send_probe_request(node, survey.clone()).await {
@@ -141,7 +141,7 @@ pub(crate) async fn collect_status_reports(
     registry: &DeviceRegistry,
     (query, chosen): (&DeviceStatusQuery, &[Device]),
     base: &DevicePollRequest,
-    reports: BTreeMap<String, Result<DeviceCheckReport, DeviceHealthCheckReadFailure>>,
+    reports: BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
 ) -> BTreeMap<String, DeviceCheckReport> {
     let slurm_checks: Vec<DeviceCheckKind> =
         query.checks_to_run(chosen).into_iter().filter(DeviceCheckKind::uses_slurm).collect();
@@ -169,7 +169,7 @@ pub(crate) async fn query_slurm(
     run: &Run,
     devices: &[Device],
     base: &DevicePollRequest,
-) -> BTreeMap<String, Result<DeviceCheckReport, DeviceHealthCheckReadFailure>> {
+) -> BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>> {
     let groups =
         group_by_proxy_nodes(devices.iter().filter(|device| device.entry.scheduler.is_some()));
     let survey = DevicePollRequest { question: DeviceProbeOperation::Slurm, ..base.clone() };
@@ -191,7 +191,7 @@ pub(crate) async fn query_slurm(
             let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
             let found = found
                 .map(|found| found.unwrap_or(&unknown).clone())
-                .map_err(DeviceHealthCheckReadFailure::clone);
+                .map_err(DeviceCheckFailure::clone);
             reports.insert(target.name.clone(), found);
         }
     }

@@ -9,14 +9,14 @@ use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
-use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// The output of `device_discover`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DeviceDiscoveryOutput {
     pub summary: String,
-    pub systems: Vec<DiscoveredSystem>,
+    pub systems: Vec<DiscoveredRedfishSystem>,
     /// The names of the newly registered devices, as a compressed host list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub added: Option<String>,
@@ -26,7 +26,7 @@ pub(super) struct DeviceDiscoveryOutput {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct DiscoveredSystem {
+pub(super) struct DiscoveredRedfishSystem {
     /// The address of the BMC.
     pub address: String,
     pub pin: Option<String>,
@@ -35,7 +35,7 @@ pub(super) struct DiscoveredSystem {
     /// The name under which the system is registered.
     pub device: Option<String>,
     #[serde(flatten)]
-    pub details: BmcSystem,
+    pub details: BmcComputerSystem,
 }
 
 /// Registers each discovered system that is not a device yet.
@@ -90,7 +90,11 @@ pub(super) fn register_discovered_systems(
 
 /// Builds a device name from the template. A placeholder that the BMC's data cannot fill is left
 /// in, which makes the name invalid.
-fn expand_name_template(template: &str, row: &DiscoveredSystem, system: Option<&str>) -> String {
+fn expand_name_template(
+    template: &str,
+    row: &DiscoveredRedfishSystem,
+    system: Option<&str>,
+) -> String {
     let address = ValidatedNetworkAddress::parse(&row.address).unwrap_or_default();
     let name = template.replace("{ip}", &address.host.replace(':', "-"));
     let name = name.replace("{serial}", row.details.is.serial.as_deref().unwrap_or("{serial}"));

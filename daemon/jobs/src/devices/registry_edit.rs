@@ -2,7 +2,7 @@
 //! submitted, so that an invalid request creates no job. The job function then applies the edit
 //! again and writes the changed entries.
 
-use super::result_summary::DeviceResultSummary;
+use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -157,7 +157,7 @@ pub(crate) async fn apply_and_write_edit(
         edit_copy_and_track_reads(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     let before = run.state();
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     for name in &names {
         let at = path(&[section, name]);
         let result = match (

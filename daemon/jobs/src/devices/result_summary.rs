@@ -2,12 +2,12 @@
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::hostlist::compress_names;
 
 /// Device names, grouped by result and by failure reason.
 #[derive(Debug, Default)]
-pub(crate) struct DeviceResultSummary {
+pub(crate) struct MultiDeviceResultSummary {
     results: BTreeMap<&'static str, Vec<String>>,
     reasons: BTreeMap<String, Vec<String>>,
 }
@@ -16,7 +16,7 @@ fn to_hostlist(names: &[String]) -> Value {
     compress_names(names.iter().map(String::as_str)).into()
 }
 
-impl DeviceResultSummary {
+impl MultiDeviceResultSummary {
     /// Adds the device `name` to the list of devices that had this result.
     pub fn add_device(&mut self, result: &'static str, name: &str) {
         self.results.entry(result).or_default().push(name.to_owned());
@@ -27,7 +27,7 @@ impl DeviceResultSummary {
     pub fn add_failures<'a>(
         &mut self,
         name: &str,
-        failures: impl Iterator<Item = &'a DeviceHealthCheckReadFailure>,
+        failures: impl Iterator<Item = &'a DeviceCheckFailure>,
     ) -> bool {
         let mut faults = Vec::new();
         for failure in failures {

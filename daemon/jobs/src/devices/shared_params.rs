@@ -4,7 +4,7 @@
 use super::access_rights;
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{CallingUserAndTime, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
@@ -76,7 +76,7 @@ const USED_ENTRIES: [(&str, &[&str]); 6] = [
 /// that the job uses, such as programs and images.
 pub(crate) fn resolve_job_targets(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let mut targets = JobTargets::default();
@@ -99,7 +99,7 @@ pub(crate) fn resolve_job_targets(
 /// parameter `devices` is absent.
 pub(crate) fn resolve_targets_default_all(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let registry = access_rights::visible_registry(state, caller);
@@ -112,7 +112,7 @@ pub(crate) fn resolve_targets_default_all(
 /// the caller may see.
 pub(crate) fn check_device_selectors(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     resolve_targets_default_all(state, caller, params).map(drop)

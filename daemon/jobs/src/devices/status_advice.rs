@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::device_action::PastDeviceAction;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;
-use tiebeam_devices::advice_rule::DeviceStatusRemediationRule;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_status_report::DeviceStatusQuery;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::DeviceStatusQuery;
+use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Maximum age in seconds of cached probe results when matching a device action to an advice rule.
@@ -90,9 +90,9 @@ pub(super) async fn find_recommending_rule(
 }
 
 /// Annotates status rows with past actions and advice for one caller.
-pub(super) struct DeviceStatusAdviser<'a> {
+pub(super) struct DeviceRemediationAdviser<'a> {
     state: &'a State,
-    caller: CallingUserAndTime<'a>,
+    caller: JobCaller<'a>,
     viewer: JobVisibilityScope,
     rights: CallerDevicePermits<'a>,
     /// Each advice rule, with two counts of the device actions that the rule recommended: the
@@ -100,14 +100,14 @@ pub(super) struct DeviceStatusAdviser<'a> {
     rules: Vec<(DeviceStatusRemediationRule, (usize, usize))>,
 }
 
-impl<'a> DeviceStatusAdviser<'a> {
+impl<'a> DeviceRemediationAdviser<'a> {
     /// Creates an adviser for the job's caller. `visible` holds the devices that the caller may
     /// see, and only actions on those devices count towards a rule's success rate.
     pub fn new(
         state: &'a State,
         run: &'a Run,
         visible: &DeviceRegistry,
-    ) -> DeviceStatusAdviser<'a> {
+    ) -> DeviceRemediationAdviser<'a> {
         let caller = run.caller_and_time();
         let viewer = run.caller_job_visibility();
         let counted = |rule: DeviceStatusRemediationRule| {
@@ -116,7 +116,7 @@ impl<'a> DeviceStatusAdviser<'a> {
             (rule, record)
         };
         let rules = visible.advice_rules().into_iter().map(counted).collect();
-        DeviceStatusAdviser {
+        DeviceRemediationAdviser {
             state,
             caller,
             viewer,

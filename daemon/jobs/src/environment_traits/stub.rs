@@ -54,12 +54,12 @@ stub! {
     StubJobEnvironment for JobEnvironment;
     fn clock(&self) -> &dyn JobClock { &DefaultJobEnvironmentStub }
     fn secrets(&self) -> &dyn CryptoOperationsForJobs { &DefaultJobEnvironmentStub }
-    fn history(&self) -> &dyn HistoryAccess { &DefaultJobEnvironmentStub }
-    fn cluster(&self) -> &dyn ClusterAccess { &DefaultJobEnvironmentStub }
-    fn devices(&self) -> &dyn ProbeAndImageStoreAccess { &DefaultJobEnvironmentStub }
-    fn databases(&self) -> &dyn DatabaseAccess { &DefaultJobEnvironmentStub }
+    fn history(&self) -> &dyn HistoryAccessForJobs { &DefaultJobEnvironmentStub }
+    fn cluster(&self) -> &dyn ClusterAccessForJobs { &DefaultJobEnvironmentStub }
+    fn devices(&self) -> &dyn DeviceAccessForJobs { &DefaultJobEnvironmentStub }
+    fn databases(&self) -> &dyn DatabaseAccessForJobs { &DefaultJobEnvironmentStub }
     fn files(&self) -> &dyn ReplicatedFileAccessForJobs { &DefaultJobEnvironmentStub }
-    fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
+    fn run_command(&self, request: JobOsCommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
     fn command_program_result(&self, key: &str) -> StubFuture<Result<PluginResultFile, JobError>> {
@@ -113,7 +113,7 @@ stub! {
     fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
         Err(not_provided_error("derive_secret_plaintext"))
     }
-    fn check_certificate(&self, offer: &CertificateCheckRequest)
+    fn check_certificate(&self, offer: &ServerCertificateValidationRequest)
         -> Result<ValidatedTlsCertificateChain, JobError>
     {
         Err(not_provided_error("check_certificate"))
@@ -125,7 +125,7 @@ stub! {
 }
 
 stub! {
-    StubHistory for HistoryAccess;
+    StubHistory for HistoryAccessForJobs;
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         Err(not_provided_error("record_of_revision"))
     }
@@ -150,7 +150,7 @@ stub! {
 }
 
 stub! {
-    StubCluster for ClusterAccess;
+    StubCluster for ClusterAccessForJobs;
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
     fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
@@ -183,7 +183,7 @@ stub! {
 }
 
 stub! {
-    StubDevices for ProbeAndImageStoreAccess;
+    StubDevices for DeviceAccessForJobs;
     fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
         -> StubFuture<DevicePollResult> {
         let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
@@ -197,11 +197,11 @@ stub! {
 }
 
 stub! {
-    StubDatabases for DatabaseAccess;
-    fn health(&self, name: String) -> StubFuture<Option<DatabaseWithInstanceStatuses>> {
+    StubDatabases for DatabaseAccessForJobs;
+    fn health(&self, name: String) -> StubFuture<Option<DatabaseHealthView>> {
         Box::pin(async { None })
     }
-    fn query_volume_on_node(&self, node: u32, request: VolumeNodeRequest)
+    fn query_volume_on_node(&self, node: u32, request: DatabaseNodeRequest)
         -> StubFuture<Result<Value, String>>
     {
         Box::pin(async { Err(not_provided_error("query_volume_on_node").to_string()) })

@@ -57,7 +57,7 @@ pub enum NotificationFormat {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NotificationFeedFilter {
-    kinds: Vec<NotificationRecordKind>,
+    kinds: Vec<FeedFilterRecordKind>,
     outcomes: Vec<Outcome>,
     pub(crate) names: Vec<String>,
     users: Vec<String>,
@@ -67,7 +67,7 @@ pub struct NotificationFeedFilter {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum NotificationRecordKind {
+enum FeedFilterRecordKind {
     Read,
     Modify,
     Act,
@@ -97,7 +97,8 @@ impl NotificationFeedFilter {
             return false;
         }
         if self.names.is_empty() {
-            return record.part_of().is_some() || crate::job_subject::is_bookkeeping_job(record);
+            return record.part_of().is_some()
+                || crate::job_affected_resources::is_bookkeeping_job(record);
         }
         ancestor_names().iter().any(|name| self.names.contains(name))
     }
@@ -108,10 +109,10 @@ impl NotificationFeedFilter {
             T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))
         }
         if record["event"].is_string() {
-            return self.kinds.contains(&NotificationRecordKind::Event);
+            return self.kinds.contains(&FeedFilterRecordKind::Event);
         }
         let kinds = if self.kinds.is_empty() {
-            &[NotificationRecordKind::Modify, NotificationRecordKind::Act]
+            &[FeedFilterRecordKind::Modify, FeedFilterRecordKind::Act]
         } else {
             &self.kinds[..]
         };

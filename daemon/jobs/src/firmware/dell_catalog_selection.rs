@@ -9,7 +9,7 @@ use tiebeam_devices::device_config::{BmcProtocol, Device, HardwareIdentity};
 use tiebeam_devices::firmware::bmc_inventory::FirmwareInventoryItem;
 use tiebeam_devices::firmware::image_store_protocol::DellCatalogImportOptions;
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// The vendor whose catalogs are supported.
@@ -37,22 +37,23 @@ pub async fn build_package_selection(run: &Run) -> Result<DellCatalogImportOptio
 
 async fn poll_inventory_by_model(
     run: &Run,
-) -> Result<Vec<(BmcSystem, Vec<FirmwareInventoryItem>)>, JobError> {
+) -> Result<Vec<(BmcComputerSystem, Vec<FirmwareInventoryItem>)>, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let devices = registry.devices.keys().filter_map(|name| registry.resolve_device(name).ok());
     let devices = Vec::from_iter(devices.filter(may_be_dell_machine));
-    let mut by_model = BTreeMap::<_, (BmcSystem, Vec<FirmwareInventoryItem>)>::new();
+    let mut by_model = BTreeMap::<_, (BmcComputerSystem, Vec<FirmwareInventoryItem>)>::new();
     let mut unread = Vec::new();
     for (device, polled) in
         devices.iter().zip(inventory::poll_fleet_firmware(run, &registry, &devices).await?)
     {
-        let Ok(inventory::BmcSystemAndFirmware { system, firmware }) = polled else {
+        let Ok(inventory::BmcFirmwarePollResult { system, firmware }) = polled else {
             unread.push(device.target.name.as_str());
             continue;
         };
         let is = HardwareIdentity { serial: None, uuid: None, ..system.is.clone() };
         let model = (system.system_id.clone(), is.model.clone());
-        let (_, parts) = by_model.entry(model).or_insert((BmcSystem { is, ..system }, Vec::new()));
+        let (_, parts) =
+            by_model.entry(model).or_insert((BmcComputerSystem { is, ..system }, Vec::new()));
         for FirmwareInventoryItem { software_id, pci, .. } in firmware.items {
             let part =
                 FirmwareInventoryItem { software_id, pci, ..FirmwareInventoryItem::default() };

@@ -2,7 +2,7 @@
 //! parent job. `job_list` omits this job.
 
 use super::preconditions;
-use super::update_options::{self, DEVICE};
+use super::shared_job_params::{self, DEVICE};
 use crate::devices::action::preconditions::decline_if;
 use crate::{Job, JobError, Run, node_selector};
 use serde::Deserialize;
@@ -27,13 +27,13 @@ pub(crate) static JOB: Job = Job {
                 crate::devices::shared_params::str_param(params, "device")
             ))]
         },
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(device_claim(run)),
 };
 
 async fn device_claim(run: Run) -> Result<Value, JobError> {
-    let (_, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let (_, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let mut hold = DeviceHold::deserialize(&run.params()["hold"])
         .map_err(|error| JobError::failed(error.to_string()))?;
     for name in run.list_param("neighbours") {

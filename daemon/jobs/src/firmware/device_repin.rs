@@ -1,6 +1,6 @@
 //! `device_repin`: an internal child job that pins a BMC's new TLS key. `job_list` omits this job.
 
-use super::update_options::{self, DEVICE};
+use super::shared_job_params::{self, DEVICE};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         name: "device_repin",
         params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "the pin of the new key")],
         locks: |_, _| vec![JobPathLock::write("devices")],
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(device_repin(run)),
 };

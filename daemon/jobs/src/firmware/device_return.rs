@@ -5,11 +5,11 @@
 //! of the same machine. That update's child jobs need the lock, so holding it would cause a
 //! deadlock. The hold on the machine blocks other device actions instead.
 
-use super::inventory::{self, BmcSystemAndFirmware};
+use super::inventory::{self, BmcFirmwarePollResult};
 use super::out_of_service::{self, STALL_POLLS};
 use super::poll_timer::FirmwarePollTimer;
 use super::preconditions;
-use super::update_options::{self, ACT_PARAMS, DEVICE};
+use super::shared_job_params::{self, ACT_PARAMS, DEVICE};
 use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::action_params::DeviceActionParams;
 use crate::devices::action::{quorum_guard, slurm_drain};
@@ -20,10 +20,10 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
+use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -46,16 +46,18 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"device": "web-04"}"#],
-        locks: |state, params| update_options::maintenance_locks(state, params, JobPathLock::read),
-        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
+        locks: |state, params| {
+            shared_job_params::maintenance_locks(state, params, JobPathLock::read)
+        },
+        state_check: |state, _, params| shared_job_params::resolve_device(state, params).map(drop),
         deadline_s: Some(86_400),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(device_return(run)),
 };
 
 async fn device_return(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let (registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let call =
         DeviceActionParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
@@ -73,7 +75,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
         machine
             .send_at_most_once(
                 "on",
-                (DeviceActionRequest::Power(PowerRequest::On), EXTERNAL_POLICY),
+                (DeviceActionRequest::Power(BmcPowerAction::On), EXTERNAL_POLICY),
                 machine.choose_sender_node(),
             )
             .await?;
@@ -97,7 +99,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn firmware_versions_by_target(status: &BmcSystemAndFirmware) -> Value {
+fn firmware_versions_by_target(status: &BmcFirmwarePollResult) -> Value {
     Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 

@@ -1,11 +1,11 @@
 //! `firmware_flash`: writes one image to one firmware target of a device.
 
-use super::update_options::{self, DEVICE, LIMIT_S};
+use super::shared_job_params::{self, DEVICE, LIMIT_S};
 use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
 use tiebeam_core::State;
-use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitScope};
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::device_action::{self, ActionOnDevice, PermitsCoveringJob};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 
 pub(crate) static JOB: Job = Job {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             only once, even if a node fails during the job. Returns `{result, from, to, \
             task, attempts}`. Use `firmware_update` to also drain machines and return them \
             to service.",
-        params: &update_options::with_inherited_params::<13>(&[
+        params: &shared_job_params::with_inherited_params::<13>(&[
             DEVICE,
             Param::mandatory(
                 "target",
@@ -33,10 +33,10 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
         locks: device_and_bmc_locks,
-        precheck: update_options::check_inherited_params,
+        precheck: shared_job_params::check_inherited_params,
         state_check: |state, _, params| {
             preconditions::parse_required_checks(
-                &update_options::resolve_device(state, params)?.0,
+                &shared_job_params::resolve_device(state, params)?.0,
                 params,
             )?;
             image_and_plan_lookup::find_image(state, params).map(drop)
@@ -45,14 +45,16 @@ pub(crate) static JOB: Job = Job {
         // The job's deadline is longer than any allowed `limit_s` parameter. The time limit for
         // flashing therefore expires first, while the job can still poll the BMC.
         deadline_s: Some(2 * LIMIT_S.1),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(flash::run_flash_job(run)),
 };
 
 /// Returns the locks on the device and on its BMC, which other devices may share.
 pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
-    let Ok((_, device)) = update_options::resolve_device(state, params) else { return Vec::new() };
+    let Ok((_, device)) = shared_job_params::resolve_device(state, params) else {
+        return Vec::new();
+    };
     let bmc = device.target.bmc.map(|bmc| JobPathLock::write(format!("bmcs/{}", bmc.address)));
     [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
@@ -60,16 +62,16 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
 /// Returns the device that the job affects, with an empty list of permits (delegated rights). The
 /// list is empty because no permit allows a user to call `firmware_flash` directly. As a child job,
 /// it inherits its parent's permits.
-fn flash_permit_scope(state: &State, _: CallingUserAndTime<'_>, params: &Params) -> JobPermitScope {
+fn flash_permit_scope(state: &State, _: JobCaller<'_>, params: &Params) -> PermitsCoveringJob {
     let takes_down = |_: &u32| {
         image_and_plan_lookup::find_image(state, params).is_ok_and(|image| image.restarts_host())
     };
     let aim =
-        update_options::resolve_device(state, params).ok().map(|(_, device)| ActionOnDevice {
+        shared_job_params::resolve_device(state, params).ok().map(|(_, device)| ActionOnDevice {
             device: device.target.name,
             verb: "firmware".to_owned(),
             restarts: false,
             member: device.entry.node.filter(takes_down),
         });
-    JobPermitScope { aim, ..JobPermitScope::default() }
+    PermitsCoveringJob { aim, ..PermitsCoveringJob::default() }
 }

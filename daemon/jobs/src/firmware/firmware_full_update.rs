@@ -3,7 +3,7 @@
 
 use super::out_of_service;
 use super::plan_rows::FirmwarePlanRow;
-use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
+use super::shared_job_params::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
             job for each row. Afterwards, the master returns the machine to service with \
             `device_return`. Returns `{target: {result, job, why}}`.",
-        params: &update_options::with_inherited_params::<12>(&[
+        params: &shared_job_params::with_inherited_params::<12>(&[
             DEVICE,
             Param::mandatory(
                 "rows",
@@ -38,13 +38,15 @@ pub(crate) static JOB: Job = Job {
             ),
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
-        locks: |state, params| update_options::maintenance_locks(state, params, JobPathLock::write),
-        precheck: |params| {
-            parse_plan_rows(params).and(update_options::check_inherited_params(params))
+        locks: |state, params| {
+            shared_job_params::maintenance_locks(state, params, JobPathLock::write)
         },
-        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
+        precheck: |params| {
+            parse_plan_rows(params).and(shared_job_params::check_inherited_params(params))
+        },
+        state_check: |state, _, params| shared_job_params::resolve_device(state, params).map(drop),
         deadline_s: Some(WEEK_S),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_full_update(run)),
 };
@@ -108,7 +110,7 @@ fn parse_plan_rows(params: &Params) -> Result<Vec<FirmwarePlanRow>, RpcError> {
 }
 
 async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let (registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let rows = parse_plan_rows(run.params())?;
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let permits =
@@ -211,7 +213,7 @@ async fn run_flash_child_job(
     });
     let child = ChildJobRequest {
         job: "firmware_flash",
-        params: update_options::child_job_params(machine.run.params(), params),
+        params: shared_job_params::child_job_params(machine.run.params(), params),
         key: format!("flash {}", row.target),
         deadline_s: 2 * LIMIT_S.1,
         child_options: child_options.clone(),

@@ -1,6 +1,6 @@
 //! `firmware_image_delete`: deletes a stored firmware image.
 
-use super::{image_and_plan_lookup, update_options};
+use super::{image_and_plan_lookup, shared_job_params};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![JobPathLock::write("firmware/images")],
         state_check: |state, _, params| image_and_plan_lookup::find_image(state, params).map(drop),
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(firmware_image_delete(run)),
 };

@@ -3,7 +3,7 @@
 //! The job holds no lock while it reads the files. If other images were added meanwhile, the job
 //! function is rerun with its memoized results, so two loads of one package create only one image.
 
-use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, update_options};
+use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
 use crate::devices::{probe_requests, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -18,7 +18,8 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_description_parser::normalise_list_fields;
 use tiebeam_devices::firmware::image_store_protocol::{
-    DryRunFirmwarePackage, FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
+    FirmwareImageStoreRequest, FirmwareImportPreviewEntry, FirmwareImportRequest,
+    FirmwareImportResult,
 };
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
@@ -80,7 +81,7 @@ pub(crate) static JOB: Job = Job {
         has_preview: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
         state_check: |state, _, params| build_import_request(state, params).map(drop),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_image_load(run)),
 };
@@ -218,7 +219,7 @@ fn dry_run_output(loaded: FirmwareImportResult) -> Result<Value, JobError> {
     let mut files = loaded.listed;
     for (image, fields) in loaded.images {
         let file = FirmwareImageMetadata::parse(&fields)?.file;
-        files.push(DryRunFirmwarePackage { image, file: file.name, bytes: file.bytes });
+        files.push(FirmwareImportPreviewEntry { image, file: file.name, bytes: file.bytes });
     }
     let bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let skipped = loaded.skipped.unwrap_or(0);

@@ -1,18 +1,18 @@
 //! `firmware_queue_clear`: deletes the jobs of a BMC whose queue is stuck.
 
-use super::update_options::{self, ACT_PARAMS, DEVICE};
+use super::shared_job_params::{self, ACT_PARAMS, DEVICE};
 use super::{firmware_flash, flash};
 use crate::devices::action::action_context::{
-    DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY,
+    DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::{check_device_not_held, decline_if};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_devices::action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
+use tiebeam_devices::probe_action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -33,15 +33,15 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"device": "web-04"}"#],
         locks: firmware_flash::device_and_bmc_locks,
-        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
+        state_check: |state, _, params| shared_job_params::resolve_device(state, params).map(drop),
         since_level: feature_level::MAKERS,
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_queue_clear(run)),
 };
 
 async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let (registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let force = run.bool_param("force", false);
     let open = machine.memoize("open", list_clearable_bmc_jobs(&machine, force)).await?;
@@ -52,8 +52,10 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
     let answer = machine.send_at_most_once("clear", request, machine.choose_sender_node()).await?;
     let receipt = flash::parse_update_response(&answer);
     match (answer.sent, receipt.status) {
-        (DeviceRequestDelivery::Complete, _) => Ok(json!({"result": "cleared", "deleted": open})),
-        (DeviceRequestDelivery::NotSent, _) => Err(JobError::Failed(answer.message)),
+        (DeviceRequestDeliveryStatus::Complete, _) => {
+            Ok(json!({"result": "cleared", "deleted": open}))
+        }
+        (DeviceRequestDeliveryStatus::NotSent, _) => Err(JobError::Failed(answer.message)),
         (_, Some(_)) => Err(JobError::Failed(format!("the BMC answers {}", receipt.said))),
         (_, None) => Err(JobError::Indeterminate(format!("no answer: {}", receipt.said))),
     }

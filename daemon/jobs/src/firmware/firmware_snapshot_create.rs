@@ -1,6 +1,6 @@
 //! `firmware_snapshot_create`: records the installed versions.
 
-use super::{image_and_plan_lookup, inventory, plan_rows, update_options};
+use super::{image_and_plan_lookup, inventory, plan_rows, shared_job_params};
 use crate::devices::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
         precheck: |params| check_name("name", shared_params::str_param(params, "name")),
         state_check: shared_params::check_device_selectors,
         targets: crate::devices::shared_params::resolve_targets_default_all,
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_snapshot_create(run)),
 };

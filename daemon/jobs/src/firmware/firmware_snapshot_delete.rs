@@ -1,6 +1,6 @@
 //! `firmware_snapshot_delete`: deletes a firmware snapshot.
 
-use super::{firmware_snapshot_create, image_and_plan_lookup, update_options};
+use super::{firmware_snapshot_create, image_and_plan_lookup, shared_job_params};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, _, params| {
             image_and_plan_lookup::find_snapshot(state, params, "name").map(drop)
         },
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(firmware_snapshot_delete(run)),
 };

@@ -3,7 +3,7 @@
 
 use super::inventory;
 use super::plan_rows::{self, ANY_TARGET};
-use super::update_options::{self, TAG, TARGETS};
+use super::shared_job_params::{self, TAG, TARGETS};
 use crate::devices::access_rights;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::{Job, JobError, Run};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::{
-    FirmwareImageSelector, FirmwareSelectionOptions, ImageVersusRunningVersion,
+    FirmwareImageSelector, FirmwareSelectionOptions, FirmwareVersionComparison,
 };
 use tiebeam_proto::Kind;
 
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         groups: access_rights::VIEWER_GROUPS,
         state_check: shared_params::check_device_selectors,
         scope: Some(access_rights::permit_scope_for_read_job),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_status(run)),
 };
@@ -39,7 +39,7 @@ struct FirmwareStatusRow<'a> {
     runs: Option<&'a str>,
     image: Option<&'a str>,
     newest: Option<&'a str>,
-    compared: Option<ImageVersusRunningVersion>,
+    compared: Option<FirmwareVersionComparison>,
     why: Option<String>,
 }
 
@@ -48,7 +48,7 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
     let devices = shared_params::selected_devices(&registry, run.params())?;
     let images = images_from_config(&run.state().config);
     let statuses = inventory::poll_fleet_firmware(&run, &registry, &devices).await?;
-    let request = update_options::image_selection_options(run.params());
+    let request = shared_job_params::image_selection_options(run.params());
     let mut all = Vec::new();
     for (device, status) in devices.iter().zip(&statuses) {
         let name = device.target.name.as_str();

@@ -2,24 +2,24 @@
 
 use super::image_and_plan_lookup::{self, PLAN_KEY};
 use super::plan_rows::FirmwareUpdateReport;
-use super::update_options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
+use super::shared_job_params::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
 use super::{plan_rows, preconditions, rollout, update_planner};
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::action::action_context::{
-    DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
+    DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
-use crate::plan_lookup::applies_firmware_plan;
+use crate::saved_plan_records::applies_firmware_plan;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::device_action::JobPermitScope;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::device_action::PermitsCoveringJob;
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, saved_plans};
-use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
+use tiebeam_devices::probe_action_request::DeviceActionRequest;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
             plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
             held}`.",
-        params: &update_options::with_inherited_params::<20>(&[
+        params: &shared_job_params::with_inherited_params::<20>(&[
             DEVICES_OR_ALL,
             Param::optional(
                 "snapshot",
@@ -84,7 +84,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(permit_scope_for_call),
         has_preview: true,
         deadline_s: Some(WEEK_S),
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(firmware_update(run)),
 };
@@ -95,7 +95,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
     }
     for name in params.keys() {
-        let why = match crate::plan_lookup::FIRMWARE_APPLY_PARAMS.contains(&name.as_str()) {
+        let why = match crate::saved_plan_records::FIRMWARE_APPLY_PARAMS.contains(&name.as_str()) {
             false if has("plan") => "a plan is done as it was made; give this when you plan",
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
@@ -105,12 +105,12 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
         };
         return Err(RpcError::invalid(name, why));
     }
-    node_batches::check_batch_params(params).and(update_options::check_inherited_params(params))
+    node_batches::check_batch_params(params).and(shared_job_params::check_inherited_params(params))
 }
 
 fn check_params_against_state(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
@@ -146,9 +146,9 @@ fn has_no_admin_params(params: &Params) -> bool {
 /// checks the permits again when it runs. Creating a plan does not count as a use of a permit.
 fn permit_scope_for_call(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
-) -> JobPermitScope {
+) -> PermitsCoveringJob {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
@@ -158,7 +158,7 @@ fn permit_scope_for_call(
     } else {
         Vec::new()
     };
-    JobPermitScope { permits, ..JobPermitScope::default() }
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
@@ -195,7 +195,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
         let answer = master
             .send_at_most_once("tell", (step, RESTORE_POLICY), async { Ok(run.master_node_id()) })
             .await?;
-        if answer.sent != DeviceRequestDelivery::Complete {
+        if answer.sent != DeviceRequestDeliveryStatus::Complete {
             run.warn(format!("tell: {}", answer.message));
         }
     }
@@ -222,7 +222,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
         let older = params.contains_key("snapshot").then(|| json!({"older": true}));
-        plan.params = Some(update_options::child_job_params(&params, older.unwrap_or_default()));
+        plan.params = Some(shared_job_params::child_job_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };
     rollout::run_rollout(run, &run.memoize_across_reruns(PLAN_KEY, planned).await?).await

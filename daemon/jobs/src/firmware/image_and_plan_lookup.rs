@@ -3,7 +3,7 @@
 
 use crate::devices::shared_params;
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::{JobError, Run, plan_lookup};
+use crate::{JobError, Run, saved_plan_records};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +64,8 @@ pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the record of job `id` if that job created a plan.
 pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
-    plan_lookup::find_plan(run.history(), id).filter(|record| plan_lookup::is_firmware_plan(record))
+    saved_plan_records::find_plan(run.history(), id)
+        .filter(|record| saved_plan_records::is_firmware_plan(record))
 }
 
 /// Declines a change to an image that an unfinished job is going to write.

@@ -4,7 +4,7 @@ use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 
 /// The error message when no node can serve images to BMCs.
@@ -39,7 +39,7 @@ pub fn online_nodes(run: &Run) -> Vec<u32> {
 /// copy.
 pub async fn ensure_replicated(
     run: &Run,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
 ) -> Result<Result<Vec<u32>, String>, JobError> {
     let state = run.environment().latest_state();
     let mut round = 0;

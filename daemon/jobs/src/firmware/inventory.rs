@@ -8,16 +8,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{
-    DeviceCheckFailureKind, DeviceHealthCheckReadFailure, TRIED_AGAIN,
-};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
 };
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{
-    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
+    BmcComputerSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -26,23 +24,23 @@ const BATCH_SIZE: usize = 200;
 const WARNINGS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct BmcSystemAndFirmware {
+pub struct BmcFirmwarePollResult {
     /// The machine's identity and power state.
-    pub system: BmcSystem,
+    pub system: BmcComputerSystem,
     /// The installed firmware and the BMC's update tasks.
     pub firmware: BmcFirmwareInventory,
 }
 
-impl BmcSystemAndFirmware {
+impl BmcFirmwarePollResult {
     fn from_report(
         mut report: DeviceCheckReport,
-    ) -> Result<BmcSystemAndFirmware, DeviceHealthCheckReadFailure> {
+    ) -> Result<BmcFirmwarePollResult, DeviceCheckFailure> {
         report.cells.remove(&DeviceCheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both.ok_or_else(|| {
             DeviceCheckFailureKind::Skipped.into_failure("it has no BMC with Redfish")
         })?;
-        Ok(BmcSystemAndFirmware { system, firmware })
+        Ok(BmcFirmwarePollResult { system, firmware })
     }
 
     /// Whether the BMC reports this power state.
@@ -89,7 +87,7 @@ impl BmcSystemAndFirmware {
 
 /// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
 /// password to the wrong host.
-pub fn is_permanent_failure(failure: &DeviceHealthCheckReadFailure) -> bool {
+pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
     match failure.fault {
         // A closed port is not a permanent failure, because a BMC closes its port while it
         // restarts. Neither is a denied login with a credential that has worked before.
@@ -104,8 +102,8 @@ pub fn is_permanent_failure(failure: &DeviceHealthCheckReadFailure) -> bool {
 pub async fn poll_firmware_status(
     machine: &DeviceActionContext<'_>,
     depth: FirmwarePollDepth,
-) -> Result<Result<BmcSystemAndFirmware, DeviceHealthCheckReadFailure>, JobError> {
-    Ok(BmcSystemAndFirmware::from_report(
+) -> Result<Result<BmcFirmwarePollResult, DeviceCheckFailure>, JobError> {
+    Ok(BmcFirmwarePollResult::from_report(
         machine.probe_once(DeviceProbeOperation::Firmware(depth), &[DeviceCheckKind::Bmc]).await?,
     ))
 }
@@ -115,7 +113,7 @@ pub async fn poll_fleet_firmware(
     run: &Run,
     registry: &DeviceRegistry,
     devices: &[Device],
-) -> Result<Vec<Result<BmcSystemAndFirmware, String>>, JobError> {
+) -> Result<Vec<Result<BmcFirmwarePollResult, String>>, JobError> {
     let question = DeviceProbeOperation::Firmware(FirmwarePollDepth::Full);
     let base = DevicePollRequest {
         timeout_s: question.timeout_s(),
@@ -134,12 +132,12 @@ pub async fn poll_fleet_firmware(
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {
-            BmcSystemAndFirmware::from_report(finding).map_err(|failure| failure.to_string())
+            BmcFirmwarePollResult::from_report(finding).map_err(|failure| failure.to_string())
         }));
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
     for (device, status) in devices.iter().zip(&statuses) {
-        if let Ok(BmcSystemAndFirmware {
+        if let Ok(BmcFirmwarePollResult {
             firmware: BmcFirmwareInventory { warning: Some(text), .. },
             ..
         }) = status

@@ -3,22 +3,22 @@
 
 use super::plan_rows::FirmwarePlanRow;
 use super::poll_timer::FirmwarePollTimer;
-use super::update_options::ACT_PARAMS;
+use super::shared_job_params::ACT_PARAMS;
 use super::{flash, preconditions};
 use crate::JobError;
 use crate::devices::action::action_context::{
-    DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY,
+    DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::decline_if;
 use crate::devices::action::{quorum_guard, slurm_drain};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use std::collections::BTreeSet;
-use tiebeam_devices::action_request::{DeviceActionRequest, SlurmDrainRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceHealthCheckReadFailure;
+use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::image::images_from_config;
+use tiebeam_devices::probe_action_request::{DeviceActionRequest, SlurmDrainRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 use tiebeam_devices::vcenter::VcenterHost;
 
@@ -54,7 +54,7 @@ pub async fn enter_maintenance(
         let DeviceRequestResult { sent, message: said, .. } =
             slurm_drain::send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await?;
         decline_if(
-            (sent != DeviceRequestDelivery::Complete)
+            (sent != DeviceRequestDeliveryStatus::Complete)
                 .then(|| format!("it cannot be drained: {said}")),
         )?;
     }
@@ -98,7 +98,7 @@ async fn plan_maintenance_hold(
 ) -> Result<DeviceHold, JobError> {
     let run = machine.run;
     let wait = FirmwarePollTimer::new(machine);
-    let declined = |failure: DeviceHealthCheckReadFailure| JobError::Declined(failure.why);
+    let declined = |failure: DeviceCheckFailure| JobError::Declined(failure.why);
     decline_if(preconditions::hold_refusal_reason(
         &run.environment().latest_state(),
         machine.name(),
@@ -149,7 +149,7 @@ async fn plan_maintenance_hold(
 /// `host` field.
 pub async fn poll_vcenter_host(
     machine: &DeviceActionContext<'_>,
-) -> Result<Option<Result<VcenterHost, DeviceHealthCheckReadFailure>>, JobError> {
+) -> Result<Option<Result<VcenterHost, DeviceCheckFailure>>, JobError> {
     let Some(host) = &machine.device.entry.host else { return Ok(None) };
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
@@ -173,7 +173,7 @@ pub async fn set_maintenance_mode(
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
     let request = (DeviceActionRequest::Maintenance { host, enters }, EXTERNAL_POLICY);
     match vcenter.send_at_most_once(key, request.clone(), vcenter.choose_sender_node()).await? {
-        answer if answer.sent == DeviceRequestDelivery::Complete => Ok(answer),
+        answer if answer.sent == DeviceRequestDeliveryStatus::Complete => Ok(answer),
         _ => {
             vcenter
                 .send_at_most_once(&format!("{key}-again"), request, vcenter.choose_sender_node())

@@ -1,7 +1,7 @@
 //! Checks that decline the update of an entire machine. They run during planning and again before
 //! each image.
 
-use super::inventory::BmcSystemAndFirmware;
+use super::inventory::BmcFirmwarePollResult;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
@@ -11,14 +11,14 @@ use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::device_status_report::DeviceStatusQuery;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot currently accept an image.
-pub fn bmc_refusal_reason(polled: &BmcSystemAndFirmware, params: &Params) -> Option<String> {
+pub fn bmc_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) -> Option<String> {
     polled
         .firmware
         .obstacle
@@ -28,7 +28,7 @@ pub fn bmc_refusal_reason(polled: &BmcSystemAndFirmware, params: &Params) -> Opt
 }
 
 /// Describes the hardware fault that forbids an update or a restart, if there is one.
-pub fn health_refusal_reason(polled: &BmcSystemAndFirmware, params: &Params) -> Option<String> {
+pub fn health_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) -> Option<String> {
     let defect =
         polled.firmware.defect.as_ref().filter(|_| !shared_params::bool_param(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))

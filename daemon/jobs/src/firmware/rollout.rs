@@ -3,7 +3,7 @@
 
 use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport};
 use super::shared_bmc;
-use super::update_options::{self, ACT_PARAMS, WEEK_S};
+use super::shared_job_params::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
@@ -260,7 +260,7 @@ impl FirmwareRollout<'_> {
         }
         ChildJobRequest {
             job: CHILD_JOB,
-            params: update_options::child_job_params(
+            params: shared_job_params::child_job_params(
                 &self.params,
                 json!({"device": name, "rows": rows, "neighbours": neighbours}),
             ),

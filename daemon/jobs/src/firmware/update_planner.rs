@@ -1,11 +1,11 @@
 //! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
 //! each device.
 
-use super::inventory::{self, BmcSystemAndFirmware};
+use super::inventory::{self, BmcFirmwarePollResult};
 use super::plan_rows::{
     self, ANY_TARGET, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport,
 };
-use super::update_options::{self, WEEK_S};
+use super::shared_job_params::{self, WEEK_S};
 use super::{image_and_plan_lookup, image_replicas, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -103,10 +103,10 @@ fn declined_row(target: &str, why: &str) -> FirmwarePlanRow {
 fn plan_device_rows(
     run: &Run,
     images: &FirmwareImagesByName,
-    polled: &BmcSystemAndFirmware,
+    polled: &BmcFirmwarePollResult,
     known: Option<&BTreeMap<String, Value>>,
 ) -> Result<Vec<FirmwarePlanRow>, String> {
-    let request = update_options::image_selection_options(run.params());
+    let request = shared_job_params::image_selection_options(run.params());
     let mut rows = Vec::new();
     for item in polled.selected_firmware_items(run.params())? {
         let choice = FirmwareImageSelector { images, system: &polled.system, item };
@@ -203,7 +203,7 @@ pub async fn decline_unavailable_images(
 fn warn_of_bmc_clock_and_key_change(
     run: &Run,
     devices: &[Device],
-    statuses: &[Result<BmcSystemAndFirmware, String>],
+    statuses: &[Result<BmcFirmwarePollResult, String>],
     all: &FirmwarePlanRowsByDevice,
 ) {
     let mut clocks = Vec::new();
@@ -235,7 +235,7 @@ fn warn_of_undeclared_restarts(
     run: &Run,
     images: &FirmwareImagesByName,
     devices: &[Device],
-    statuses: &[Result<BmcSystemAndFirmware, String>],
+    statuses: &[Result<BmcFirmwarePollResult, String>],
     all: &FirmwarePlanRowsByDevice,
 ) {
     let mut names = BTreeSet::new();

@@ -1,6 +1,6 @@
 //! `vcenter_remove`: unregisters a vCenter.
 
-use super::update_options;
+use super::shared_job_params;
 use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
@@ -21,7 +21,7 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, _, params| {
             registry_edit::check_edit(state, params, remove_vcenter_entry)
         },
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(vcenter_remove(run)),
 };

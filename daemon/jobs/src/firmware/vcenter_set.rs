@@ -1,6 +1,6 @@
 //! `vcenter_set`: registers a vCenter.
 
-use super::update_options;
+use super::shared_job_params;
 use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"name": "vc1", "address": "vc1.example", "credential": "vc"}"#],
         locks: registry_edit::DECLARATION.locks,
         state_check: |state, _, params| registry_edit::check_edit(state, params, set_vcenter_entry),
-        ..update_options::MODIFY
+        ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(vcenter_set(run)),
 };

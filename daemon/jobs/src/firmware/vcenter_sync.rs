@@ -3,8 +3,8 @@
 //! Like `device_trust`, the job holds no lock. The job function is rerun if a config entry that it
 //! writes has changed meanwhile.
 
-use super::update_options;
-use crate::devices::result_summary::DeviceResultSummary;
+use super::shared_job_params;
+use crate::devices::result_summary::MultiDeviceResultSummary;
 use crate::devices::{probe_requests, registry_edit, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
                 .vcenter_as_device("vcenter", shared_params::str_param(params, "vcenter"))
                 .map(drop)
         },
-        ..update_options::ACT
+        ..shared_job_params::ACT
     },
     run: |run| Box::pin(vcenter_sync(run)),
 };
@@ -58,7 +58,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&at);
     run.set_config(&at.child("pin"), json!(found.pins.bmc))?;
     let devices = shared_params::selected_devices(&registry, &Params::new())?;
-    let mut tally = DeviceResultSummary::default();
+    let mut tally = MultiDeviceResultSummary::default();
     let matches =
         Vec::from_iter(found.hosts.iter().map(|host| devices_matching_host(&devices, &host.is)));
     for (host, own) in found.hosts.iter().zip(&matches) {

@@ -2,9 +2,9 @@
 //! previous value.
 
 use super::reader::{
-    ConfigChangeQuery, HistoryRecordQuery, HistoryScanCoverage, ScannedHistoryRecord,
+    ConfigChangeQuery, HistoryScanCoverage, ScannedHistoryRecord, TimelineScanFilter,
 };
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
@@ -22,7 +22,7 @@ const DIFFERS_AT: &str = "; it differs at ";
 
 /// Collects the changes to one config path during a scan of the history, newest first.
 struct ConfigPathChangeCollector<'a> {
-    question: &'a HistoryTimelineQueryContext<'a>,
+    question: &'a TimelineQuery<'a>,
     path: ConfigPath,
     /// The record of the last job that changed the path. Its list of changes is cut down to the
     /// first change at or below the path.
@@ -35,7 +35,7 @@ struct ConfigPathChangeCollector<'a> {
 }
 
 pub(super) fn build_path_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     path: &ConfigPath,
 ) -> Result<HistoryTimelineReport, JobError> {
     let mut query = ConfigChangeQuery {
@@ -43,7 +43,7 @@ pub(super) fn build_path_timeline(
         last_revision: question.state.config.revision_at(path),
         since: question.since,
         until: question.until,
-        owner: question.owner_filter(),
+        owner: question.sees_own_jobs_only(),
         ..ConfigChangeQuery::default()
     };
     let (mut changes, mut coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
@@ -72,7 +72,7 @@ pub(super) fn build_path_timeline(
 
 impl<'a> ConfigPathChangeCollector<'a> {
     fn scan_history(
-        question: &'a HistoryTimelineQueryContext<'a>,
+        question: &'a TimelineQuery<'a>,
         query: &ConfigChangeQuery,
     ) -> Result<(ConfigPathChangeCollector<'a>, HistoryScanCoverage), JobError> {
         let path = query.path.clone();
@@ -151,7 +151,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
 }
 
 fn describe_unchanged_path(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     path: &ConfigPath,
     coverage: HistoryScanCoverage,
 ) -> String {
@@ -164,16 +164,16 @@ fn describe_unchanged_path(
 }
 
 fn describe_manual_edits(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     path: &ConfigPath,
 ) -> Result<Vec<String>, JobError> {
     let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));
     let until = question.until;
-    let query = HistoryRecordQuery {
+    let query = TimelineScanFilter {
         since: Some(since),
         until,
         events: &["hand_edit"],
-        ..HistoryRecordQuery::default()
+        ..TimelineScanFilter::default()
     };
     let is_about_path = |record: &Seen| {
         let paths = record.text.as_deref().and_then(|text| text.split_once(DIFFERS_AT));

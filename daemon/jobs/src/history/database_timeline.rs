@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a database: its failover events and its jobs.
 
-use super::reader::HistoryRecordQuery;
+use super::reader::TimelineScanFilter;
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use tiebeam_proto::timeline::Seen;
 
@@ -20,7 +20,7 @@ pub(super) fn is_job_on_database(record: &Seen, database: &str) -> bool {
 }
 
 /// Whether the caller may see the events of databases. That requires the right to run `db_info`.
-pub(super) fn may_see_events(question: &HistoryTimelineQueryContext<'_>) -> bool {
+pub(super) fn may_see_events(question: &TimelineQuery<'_>) -> bool {
     crate::find_job("db_info").is_some_and(|job| {
         let rights = crate::declared_rights(&job.declaration, question.run.params());
         question.state.authorize(question.run.caller(), &rights).is_ok()
@@ -28,7 +28,7 @@ pub(super) fn may_see_events(question: &HistoryTimelineQueryContext<'_>) -> bool
 }
 
 pub(super) fn build_database_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     database: &str,
     has_live_jobs: bool,
 ) -> Result<HistoryTimelineReport, JobError> {
@@ -46,7 +46,7 @@ pub(super) fn build_database_timeline(
     .answer;
     let events = &[PRIMARY_EVENT];
     let query =
-        HistoryRecordQuery { until: question.until, events, ..HistoryRecordQuery::default() };
+        TimelineScanFilter { until: question.until, events, ..TimelineScanFilter::default() };
     let newest = question.newest_records(query, 1, |seen| is_event_of_database(seen, database))?;
     let describe = |(_, event): &(u64, Seen)| {
         let text = event.text.as_deref().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Builds the `what_happened` report for a bucket, or for a folder or file in it.
 
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use tiebeam_core::bucket_files::bucket_of;
 use tiebeam_proto::timeline::Seen;
@@ -22,7 +22,7 @@ pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
 }
 
 pub(super) fn build_file_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     path: &str,
     has_live_jobs: bool,
 ) -> Result<HistoryTimelineReport, JobError> {

@@ -4,9 +4,7 @@
 use super::node_timeline::offline_event_before;
 use super::reader::HistoryScanCoverage;
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::what_happened_context::{
-    DEFAULT_PERIOD_US, HistoryTimelineQueryContext, HistoryTimelineReport,
-};
+use super::what_happened_context::{DEFAULT_PERIOD_US, HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use std::collections::BTreeSet;
 use tiebeam_core::membership::MemberLiveness;
@@ -19,7 +17,7 @@ use tiebeam_proto::timeline::{Placed, Seen, name_of};
 const CHANGED_MAX: usize = 20;
 
 pub(super) fn build_job_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     id: &str,
 ) -> Result<HistoryTimelineReport, JobError> {
     let environment = question.run.environment();
@@ -81,7 +79,7 @@ fn locked_paths(job: &Seen) -> Vec<&str> {
 
 /// Describes the daemon starts on the nodes where the job has commands.
 fn describe_daemon_starts(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     job: &Seen,
     placed: &[Placed],
 ) -> Vec<String> {
@@ -97,7 +95,7 @@ fn describe_daemon_starts(
 
 /// Describes what an unfinished job is waiting for: its start time, or commands on nodes.
 fn describe_wait_reasons(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     job: &Seen,
 ) -> Result<Vec<String>, JobError> {
     let live = job.job.as_deref().and_then(|id| question.state.live_job(id));

@@ -2,7 +2,7 @@
 //! read from the replicated state.
 
 use super::timeline_subject::HistoryTimelineSubject;
-use super::what_happened_context::HistoryTimelineQueryContext;
+use super::what_happened_context::TimelineQuery;
 use tiebeam_core::Job;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 3;
 /// Returns one sentence each for the running, waiting and deferred jobs that were submitted by
 /// `until`.
 pub(super) fn describe_live_jobs(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     about: &HistoryTimelineSubject,
 ) -> Vec<String> {
     let state = &question.state;

@@ -8,7 +8,7 @@ mod job_timeline;
 mod live_job_summary;
 mod node_timeline;
 pub mod reader;
-mod row_details;
+mod timeline_job_details;
 mod timeline_scan;
 mod timeline_subject;
 mod user_timeline;

@@ -1,9 +1,9 @@
 //! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
 //! that failed on it.
 
-use super::reader::{HistoryRecordQuery, HistoryScanCoverage};
+use super::reader::{HistoryScanCoverage, TimelineScanFilter};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::time::Time;
@@ -17,7 +17,7 @@ const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "remo
 const RUNNING_MAX: usize = 10;
 
 pub(super) fn build_node_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     node: u32,
 ) -> Result<HistoryTimelineReport, JobError> {
     let mut failed = 0;
@@ -63,14 +63,14 @@ fn involves_node(record: &Seen, node: u32) -> bool {
 
 /// The event that took the node offline, if the node was still offline at `time`.
 pub(super) fn offline_event_before(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     node: u32,
     time: Option<Time>,
 ) -> Result<Option<Placed>, JobError> {
-    let query = HistoryRecordQuery {
+    let query = TimelineScanFilter {
         until: time,
         events: PRESENCE_EVENTS,
-        ..HistoryRecordQuery::default()
+        ..TimelineScanFilter::default()
     };
     let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
     // Pick the latest event by timestamp, not by position in the history. A node's `stopped` event
@@ -83,7 +83,7 @@ pub(super) fn offline_event_before(
 }
 
 fn jobs_running_at_outage(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     node: u32,
     placed: &[Placed],
 ) -> Result<Vec<Placed>, JobError> {
@@ -96,17 +96,17 @@ fn jobs_running_at_outage(
         })
     };
     let since = Some(begin.max(question.start_time()));
-    let query = HistoryRecordQuery {
+    let query = TimelineScanFilter {
         since,
         until: question.until,
         node: Some(node),
-        ..HistoryRecordQuery::default()
+        ..TimelineScanFilter::default()
     };
     Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
 }
 
 fn describe_no_outage(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     node: u32,
     coverage: HistoryScanCoverage,
 ) -> String {

@@ -13,7 +13,7 @@ use tiebeam_proto::timeline::Seen;
 pub type RecordVisitor<'a> = &'a mut dyn FnMut(ScannedHistoryRecord<'_>) -> ControlFlow<()>;
 
 /// A closure that scans the history on behalf of a job, and returns the job's output.
-pub type HistoryReadFn = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
+pub type HistoryReadFn = Box<dyn FnOnce(&dyn JobHistoryReader) -> Result<Value, JobError> + Send>;
 
 /// A history record that a scan passes to its visitor.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ pub struct ScannedHistoryRecord<'a> {
 /// A query for the records of a period. The bounds are approximate, so the caller must filter by
 /// time again.
 #[derive(Clone, Debug, Default)]
-pub struct HistoryRecordQuery {
+pub struct TimelineScanFilter {
     /// The start of the period, after correcting for errors of the master's clock.
     pub since: Option<Time>,
     /// The end of the period.
@@ -103,11 +103,11 @@ impl HistoryScanCoverage {
 }
 
 /// Scans the history of this node. The calls block.
-pub trait HistoryReader {
+pub trait JobHistoryReader {
     /// Visits the records of a period, from the most recently appended to the oldest.
     fn scan_records(
         &self,
-        query: &HistoryRecordQuery,
+        query: &TimelineScanFilter,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError>;
 

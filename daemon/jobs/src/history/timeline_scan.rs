@@ -3,8 +3,8 @@
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
-use super::reader::{HistoryRecordQuery, HistoryScanCoverage, ScannedHistoryRecord};
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::reader::{HistoryScanCoverage, ScannedHistoryRecord, TimelineScanFilter};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -46,7 +46,7 @@ pub(super) struct HistoryTimelineScanResult {
 }
 
 struct HistoryTimelineCollector<'a> {
-    question: &'a HistoryTimelineQueryContext<'a>,
+    question: &'a TimelineQuery<'a>,
     since: Time,
     until: Time,
     /// The records held in memory, newest first.
@@ -65,7 +65,7 @@ impl HistoryTimelineScanResult {
     /// Scans a period of the history. The callback `listing` decides for each record that the
     /// caller may see, newest first, whether it gets a row.
     pub fn scan_history(
-        question: &HistoryTimelineQueryContext<'_>,
+        question: &TimelineQuery<'_>,
         since: Time,
         until: Option<Time>,
         mut listing: impl FnMut(&Seen) -> TimelineRowInclusion,
@@ -83,12 +83,12 @@ impl HistoryTimelineScanResult {
             left_out: 0,
             cut_at: None,
         };
-        let owner = question.owner_filter();
-        let query = HistoryRecordQuery {
+        let owner = question.sees_own_jobs_only();
+        let query = TimelineScanFilter {
             since: Some(since),
             until,
             owner,
-            ..HistoryRecordQuery::default()
+            ..TimelineScanFilter::default()
         };
         let coverage = question
             .history

@@ -2,9 +2,9 @@
 
 use super::database_timeline::is_job_on_database;
 use super::file_timeline::is_job_on_file;
-use super::reader::HistoryRecordQuery;
+use super::reader::TimelineScanFilter;
 use super::user_timeline;
-use super::what_happened_context::HistoryTimelineQueryContext;
+use super::what_happened_context::TimelineQuery;
 use crate::JobError;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::path_lock::JobPathLock;
@@ -27,9 +27,7 @@ pub(super) enum HistoryTimelineSubject {
 }
 
 impl HistoryTimelineSubject {
-    pub fn from_params(
-        question: &HistoryTimelineQueryContext<'_>,
-    ) -> Result<HistoryTimelineSubject, JobError> {
+    pub fn from_params(question: &TimelineQuery<'_>) -> Result<HistoryTimelineSubject, JobError> {
         let Some(text) = question.run.str_param("about") else {
             return Ok(HistoryTimelineSubject::Everything);
         };
@@ -56,7 +54,7 @@ impl HistoryTimelineSubject {
     }
 
     fn infer_from_name(
-        question: &HistoryTimelineQueryContext<'_>,
+        question: &TimelineQuery<'_>,
         text: &str,
     ) -> Result<HistoryTimelineSubject, JobError> {
         let state = &question.state;
@@ -125,7 +123,7 @@ impl HistoryTimelineSubject {
 }
 
 /// Resolves a node's name or id. The id of a former node is accepted too.
-fn resolve_node(question: &HistoryTimelineQueryContext<'_>, name: &str) -> Option<u32> {
+fn resolve_node(question: &TimelineQuery<'_>, name: &str) -> Option<u32> {
     let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
     let has_joined = |node: &u32| {
         question.names.contains_key(node) || question.state.incarnations.contains_key(node)
@@ -137,12 +135,9 @@ fn parse_non_root_path(text: &str) -> Option<ConfigPath> {
     ConfigPath::parse(text).ok().filter(|path| !path.is_root())
 }
 
-fn is_former_user(
-    question: &HistoryTimelineQueryContext<'_>,
-    name: &str,
-) -> Result<bool, JobError> {
+fn is_former_user(question: &TimelineQuery<'_>, name: &str) -> Result<bool, JobError> {
     for job in DELETING_JOBS {
-        let query = HistoryRecordQuery { name: Some(job), ..HistoryRecordQuery::default() };
+        let query = TimelineScanFilter { name: Some(job), ..TimelineScanFilter::default() };
         let changes_it = |record: &Seen| !user_timeline::account_changes(record, name).is_empty();
         if !question.newest_records(query, 1, changes_it)?.is_empty() {
             return Ok(true);

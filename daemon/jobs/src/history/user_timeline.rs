@@ -2,7 +2,7 @@
 //! to their account.
 
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
@@ -18,7 +18,7 @@ pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
 }
 
 pub(super) fn build_user_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     user: &str,
 ) -> Result<HistoryTimelineReport, JobError> {
     let mut changed = Vec::new();

@@ -2,12 +2,12 @@
 
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use super::timeline_subject::HistoryTimelineSubject;
-use super::what_happened_context::{HistoryTimelineQueryContext, HistoryTimelineReport};
+use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
 use super::{
     config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
     user_timeline,
 };
-use super::{file_timeline, row_details};
+use super::{file_timeline, timeline_job_details};
 use crate::error::invalid_param;
 use crate::{Job, JobError};
 use serde_json::{Value, json};
@@ -74,9 +74,7 @@ pub(crate) static JOB: Job = Job {
         ..JobDeclaration::READ
     },
     run: |run| {
-        run.run_history_scan(|run, history| {
-            what_happened(&HistoryTimelineQueryContext::new(run, history))
-        })
+        run.run_history_scan(|run, history| what_happened(&TimelineQuery::new(run, history)))
     },
 };
 
@@ -99,7 +97,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-fn what_happened(question: &HistoryTimelineQueryContext<'_>) -> Result<Value, JobError> {
+fn what_happened(question: &TimelineQuery<'_>) -> Result<Value, JobError> {
     if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
         return Err(JobError::Failed(format!(
             "`since` is in the future: it is {} now",
@@ -119,7 +117,7 @@ fn what_happened(question: &HistoryTimelineQueryContext<'_>) -> Result<Value, Jo
         HistoryTimelineSubject::Database(name) => {
             let visible_database =
                 database_timeline::may_see_events(question).then(|| name.clone());
-            let question = HistoryTimelineQueryContext { visible_database, ..question.clone() };
+            let question = TimelineQuery { visible_database, ..question.clone() };
             database_timeline::build_database_timeline(&question, name, !live.is_empty())?
         }
         HistoryTimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
@@ -152,7 +150,8 @@ fn what_happened(question: &HistoryTimelineQueryContext<'_>) -> Result<Value, Jo
     let mut rows = Vec::from_iter(answer.rows.iter().map(|row| json!(row)));
     if question.run.bool_param("details", false) {
         let path = if let HistoryTimelineSubject::Path(path) = &about { path.as_str() } else { "" };
-        rows.iter_mut().for_each(|row| row_details::add_job_details(question.run, row, path));
+        rows.iter_mut()
+            .for_each(|row| timeline_job_details::add_job_details(question.run, row, path));
     }
     Ok(json!({
         "answers": answer.sentences,
@@ -164,7 +163,7 @@ fn what_happened(question: &HistoryTimelineQueryContext<'_>) -> Result<Value, Jo
 }
 
 fn build_cluster_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     has_live_jobs: bool,
 ) -> Result<HistoryTimelineReport, JobError> {
     let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
@@ -179,7 +178,7 @@ fn build_cluster_timeline(
 }
 
 fn build_device_timeline(
-    question: &HistoryTimelineQueryContext<'_>,
+    question: &TimelineQuery<'_>,
     device: &str,
     has_live_jobs: bool,
 ) -> Result<HistoryTimelineReport, JobError> {

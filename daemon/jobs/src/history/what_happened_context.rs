@@ -1,7 +1,7 @@
 //! The context of a `what_happened` call: the caller, the period, and access to the records.
 
 use super::database_timeline::is_event_of_database;
-use super::reader::{HistoryReader, HistoryRecordQuery, HistoryScanCoverage};
+use super::reader::{HistoryScanCoverage, JobHistoryReader, TimelineScanFilter};
 use crate::{JobError, Run};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ const DEFAULT_LIMIT: usize = 200;
 
 /// One call of `what_happened`.
 #[derive(Clone)]
-pub(super) struct HistoryTimelineQueryContext<'a> {
+pub(super) struct TimelineQuery<'a> {
     pub run: &'a Run,
-    pub history: &'a dyn HistoryReader,
+    pub history: &'a dyn JobHistoryReader,
     pub state: Arc<State>,
     pub viewer: JobVisibilityScope,
     pub names: Names,
@@ -46,12 +46,12 @@ pub(super) struct HistoryTimelineReport {
     pub coverage: HistoryScanCoverage,
 }
 
-impl<'a> HistoryTimelineQueryContext<'a> {
-    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> HistoryTimelineQueryContext<'a> {
+impl<'a> TimelineQuery<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn JobHistoryReader) -> TimelineQuery<'a> {
         let time = |name: &str| run.str_param(name).and_then(Time::parse);
         let now = Time(run.clock().now().0 - run.clock().clock_error_us());
         let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
-        HistoryTimelineQueryContext {
+        TimelineQuery {
             run,
             history,
             state: run.state(),
@@ -72,7 +72,7 @@ impl<'a> HistoryTimelineQueryContext<'a> {
 
     /// Returns a filter that limits a history scan to the caller's own jobs, or `None` if the
     /// caller may also see other records.
-    pub fn owner_filter(&self) -> Option<JobVisibilityScope> {
+    pub fn sees_own_jobs_only(&self) -> Option<JobVisibilityScope> {
         (!self.viewer.sees_all && self.visible_database.is_none()).then(|| self.viewer.clone())
     }
 
@@ -87,14 +87,14 @@ impl<'a> HistoryTimelineQueryContext<'a> {
     /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.
     pub fn newest_records(
         &self,
-        query: HistoryRecordQuery,
+        query: TimelineScanFilter,
         count: usize,
         predicate: impl Fn(&Seen) -> bool,
     ) -> Result<Vec<(u64, Seen)>, JobError> {
         let mut records = Vec::new();
         let event_types = query.events;
         self.history.scan_records(
-            &HistoryRecordQuery { owner: self.owner_filter(), ..query },
+            &TimelineScanFilter { owner: self.sees_own_jobs_only(), ..query },
             &mut |found| {
                 let record = Seen::read(found.canonical);
                 // Filter by event type again, because a history index in an older format does not

@@ -3,7 +3,7 @@
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
-use crate::{CommandRequest, Job, JobError, Run};
+use crate::{Job, JobError, JobOsCommandRequest, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
@@ -127,7 +127,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         .flatten()
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
-    let request = CommandRequest {
+    let request = JobOsCommandRequest {
         argv: run.list_param("argv"),
         user: run.str_param("user").map(str::to_owned),
         cwd: run.str_param("cwd").map(str::to_owned),
@@ -137,10 +137,10 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         timeout_s: number("timeout_s").unwrap_or(300),
         output_bytes_max: number("output_bytes_max"),
         leave,
-        ..CommandRequest::default()
+        ..JobOsCommandRequest::default()
     };
     let each = |node: u32| {
-        let request = CommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
+        let request = JobOsCommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
         let run = run.clone();
         Box::pin(async move {
             let ended = run.run_command(request).await;

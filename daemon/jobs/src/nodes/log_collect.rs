@@ -7,7 +7,7 @@ use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
-use crate::{CommandRequest, Job, JobError, Run};
+use crate::{Job, JobError, JobOsCommandRequest, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
@@ -123,7 +123,7 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
     let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
         let request = systemctl::builtin_command_request(&run, format!("log-n{node}"), node, &[]);
-        let command = run.run_command(CommandRequest { argv: argv.clone(), ..request });
+        let command = run.run_command(JobOsCommandRequest { argv: argv.clone(), ..request });
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;

@@ -6,7 +6,7 @@
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
-use crate::{CommandRequest, JobError, Run};
+use crate::{JobError, JobOsCommandRequest, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
@@ -126,10 +126,10 @@ pub(crate) fn builtin_command_request(
     key: String,
     node: u32,
     argv: &[&str],
-) -> CommandRequest {
+) -> JobOsCommandRequest {
     let timeout_s = run.int_param("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
-    CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
+    JobOsCommandRequest { key, node, argv, timeout_s, own: true, ..JobOsCommandRequest::default() }
 }
 
 /// Starts, stops or restarts the service on each node, and reports its resulting state.

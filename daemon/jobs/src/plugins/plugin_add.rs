@@ -1,8 +1,8 @@
 //! `plugin_add`: installs an archive from the bucket `plugins`, or replaces an older version.
 
 use super::plugin_list_and_info::{self, plugin_os_user_by_node, schedules_using_jobs};
-use crate::app_section_writes::refuse_sealed_secret_key;
-use crate::plugin_declarations::warn_if_plugin_feeds_template;
+use crate::app_config_writes::refuse_sealed_secret_key;
+use crate::plugin_job_definitions::warn_if_plugin_feeds_template;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

@@ -14,14 +14,14 @@ use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::schedules::{
-    REASON_PREFIX, SECTION, ScheduleCursors, ScheduledRun, was_clock_set_back,
+    CronRunTrigger, CronScheduleCursors, REASON_PREFIX, SECTION, was_clock_set_back,
 };
 use tiebeam_proto::time::Time;
 
 /// A due occurrence of a schedule, for which the master must submit a job.
 #[derive(Clone, Debug)]
 pub struct DueScheduledRun {
-    pub claim: ScheduledRun,
+    pub claim: CronRunTrigger,
     pub schedule: ScheduleConfig,
     /// The secret parameters, encrypted.
     pub sealed_secrets: Option<String>,
@@ -75,7 +75,7 @@ struct CachedScheduleDueTime {
 pub struct ScheduleDueTimeCache {
     /// The replicated schedule cursors from which the cached due times were computed. Any change to
     /// a schedule's config entry also changes the cursors, so comparing them detects a stale cache.
-    cursors: ScheduleCursors,
+    cursors: CronScheduleCursors,
     schedules: BTreeMap<Arc<str>, CachedScheduleDueTime>,
     earliest_due: Option<Time>,
     latest_cursor: Time,
@@ -138,7 +138,7 @@ impl ScheduleDueTimeCache {
             let schedule = ScheduleConfig::from_entry(entry)?;
             let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, zones);
             let newest = pattern.as_ref().ok().and_then(|pattern| pattern.latest_at_or_before(now));
-            let claim = ScheduledRun {
+            let claim = CronRunTrigger {
                 schedule: name.clone(),
                 revision: cached.revision,
                 after: cached.after,

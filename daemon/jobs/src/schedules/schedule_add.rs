@@ -8,7 +8,7 @@ use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::deferred_jobs::START_WINDOW_S;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::schedules::SECTION;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_proto::time::Time;
@@ -98,7 +98,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
 
 fn check_caller_may_run(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let (job, params) = parse_scheduled_job(state, params)?;

@@ -1,8 +1,8 @@
 //! The jobs that change a data volume's redundancy. With a redundancy of 2 or more, the commits of
 //! the volume's databases wait for a standby.
 
-use super::data_volume::{FIELDS, SINGLE_VOLUME, VID, VNAME};
-use crate::{Job, JobError, Run, data_volumes};
+use super::data_volume_jobs::{FIELDS, SINGLE_VOLUME, VID, VNAME};
+use crate::{Job, JobError, Run, data_volume_access};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::SECTION;
@@ -52,7 +52,7 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     run.last_change_revision(&path(&[VOLUMES_SECTION]));
     let state = run.state();
-    let (name, volume) = data_volumes::find_volume(&state, run.params(), FIELDS)?;
+    let (name, volume) = data_volume_access::find_volume(&state, run.params(), FIELDS)?;
     let wanted = i64::from(volume.redundancy) + sign * run.int_param("delta").unwrap_or(1);
     let mut databases = database_config::databases(&state);
     databases.retain(|_, database| database.config.volume == name);

@@ -7,13 +7,13 @@ use super::{NAME, find_template_from_params, name_param};
 use crate::environment_traits::TemplateRolloutStepRequest;
 use crate::node_batches::{JobResultOnNode, failed_command_last_line};
 use crate::node_selector::{self, format_nodes, nodes_matching_any};
-use crate::{CommandRequest, Job, JobError, Run};
+use crate::{Job, JobError, JobOsCommandRequest, Run};
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::device_action::DeviceCommandExecutionFlags;
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::templates::{SCOPE_KEY, SECTION, Template, TemplateRolloutScope, rollout_lock};
@@ -61,11 +61,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(template_apply(run)),
 };
 
-fn targets(
-    state: &State,
-    _: CallingUserAndTime<'_>,
-    params: &Params,
-) -> Result<JobTargets, RpcError> {
+fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTargets, RpcError> {
     let template = find_template_from_params(state, params)?;
     let own = nodes_matching_any(state, &template.nodes);
     let mut targets = node_selector::job_targets_from_nodes(state, params, "nodes")?;
@@ -102,7 +98,7 @@ async fn run_step(
 ) -> Result<TemplateRolloutStepResult, TemplateStepFailure> {
     let key = format!("{label}-n{node}");
     let name = name_param(run.params()).to_owned();
-    let request = CommandRequest {
+    let request = JobOsCommandRequest {
         key: key.clone(),
         node,
         timeout_s: match step {
@@ -115,11 +111,11 @@ async fn run_step(
             step,
             force: run.bool_param("force", false),
         })),
-        terms: DeviceCommandStopAndPermitFlags {
+        terms: DeviceCommandExecutionFlags {
             restores: step == TemplateRolloutStep::Restore,
             ..Default::default()
         },
-        ..CommandRequest::default()
+        ..JobOsCommandRequest::default()
     };
     let ended = run.run_command(request).await;
     let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);

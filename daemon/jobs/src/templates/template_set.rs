@@ -3,7 +3,7 @@
 
 use super::{NAME, find_template_from_params, name_param};
 use crate::node_selector::{self, NODES_HELP};
-use crate::{Job, JobError, Run, plugin_declarations};
+use crate::{Job, JobError, Run, plugin_job_definitions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -199,9 +199,14 @@ fn template_set(run: &Run) -> Result<Value, JobError> {
     check_syntax_and_conflicts(&state, run.params())?;
     let template = parse_template(run.params())?;
     for plugin in tiebeam_core::plugins::plugin_names(&state.config) {
-        let jobs = plugin_declarations::jobs_of_plugin(&state.config, &plugin).iter();
+        let jobs = plugin_job_definitions::jobs_of_plugin(&state.config, &plugin).iter();
         let specs = jobs.filter_map(|job| job.declaration.plugin).map(|job| (&job.name, &job.spec));
-        plugin_declarations::warn_if_plugin_feeds_template(run, &plugin, specs, (name, &template));
+        plugin_job_definitions::warn_if_plugin_feeds_template(
+            run,
+            &plugin,
+            specs,
+            (name, &template),
+        );
     }
     run.set_config(&path(&[SECTION, name]), json!(template))?;
     Ok(json!(run.config_changes()))

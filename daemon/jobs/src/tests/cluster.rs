@@ -10,8 +10,7 @@ use std::task::{Context, Poll, Waker};
 use tiebeam_core::initial_state::InitialClusterParams;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, JobSubmission, Proposal, RaftProposalHeader,
-    SingleEntryJobProposal,
+    Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigPath, ConfigTree, State};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
@@ -136,13 +135,7 @@ impl Cluster {
     }
 
     /// Runs only the job function, without applying its plan. Panics if the parameters are invalid.
-    pub fn plan(
-        &self,
-        user: &str,
-        job: &Job,
-        params: Value,
-        dry_run: bool,
-    ) -> JobReadsWritesAndOutput {
+    pub fn plan(&self, user: &str, job: &Job, params: Value, dry_run: bool) -> JobFunctionResult {
         let params = check_params(&job.declaration, params.as_object().unwrap()).unwrap();
         let state = Arc::new(self.state.clone());
         *self.environment.newest.lock().unwrap() = state.clone();

@@ -1,12 +1,12 @@
 //! Tests of the device registry's rules, and of how `device_power` handles each response.
 
 use super::cluster::{Cluster, command_record};
-use crate::{CommandRequest, JobError};
+use crate::{JobError, JobOsCommandRequest};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action, feature_level, fixture};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
+use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCheckReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -99,7 +99,8 @@ fn power_report(power: &str) -> DeviceCheckReport {
             &DeviceCheckFailureKind::Silent.into_failure("no answer"),
         );
     }
-    let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
+    let systems =
+        vec![BmcComputerSystem { power: Some(power.into()), ..BmcComputerSystem::default() }];
     DeviceCheckReport {
         cells: [(DeviceCheckKind::Power, Ok(power.into()))].into(),
         systems,
@@ -157,5 +158,5 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
 fn a_command_without_an_act_serializes_as_in_the_first_release() {
     let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},
         "stdin": "", "timeout_s": 0, "output_bytes_max": null, "own": false});
-    assert_eq!(json!(CommandRequest::default()), released);
+    assert_eq!(json!(JobOsCommandRequest::default()), released);
 }

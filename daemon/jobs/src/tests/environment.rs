@@ -1,18 +1,19 @@
 //! A fake environment for job tests, with scripted command results and an in-memory history.
 
-use crate::CommandRequest;
+use crate::JobOsCommandRequest;
 use crate::environment_traits::stub;
 use crate::environment_traits::{
-    CertificateCheckRequest, ChildJobRequest, DerivedSecretHashAndNonce, SealedSecret,
+    ChildJobRequest, DerivedSecretHashAndNonce, SealedSecret, ServerCertificateValidationRequest,
     SupportArchiveRequest, ValidatedTlsCertificateChain, WrittenSupportArchive,
 };
 use crate::environment_traits::{
-    ClusterAccess, CryptoOperationsForJobs, HistoryAccess, JobClock, ProbeAndImageStoreAccess,
+    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, HistoryAccessForJobs,
+    JobClock,
 };
 use crate::error::JobError;
 use crate::reader::{
-    ConfigChangeQuery, HistoryReadFn, HistoryReader, HistoryRecordQuery, HistoryScanCoverage,
-    RecordVisitor, ScannedHistoryRecord,
+    ConfigChangeQuery, HistoryReadFn, HistoryScanCoverage, JobHistoryReader, RecordVisitor,
+    ScannedHistoryRecord, TimelineScanFilter,
 };
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
@@ -40,7 +41,7 @@ pub(super) struct FakeJobEnvironment {
     /// Scripted command results by key. All other commands succeed.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// Requested commands, in order.
-    requests: Mutex<Vec<CommandRequest>>,
+    requests: Mutex<Vec<JobOsCommandRequest>>,
     /// Queued probe results. Each survey returns the next one for its first device.
     pub findings: Mutex<VecDeque<DeviceCheckReport>>,
     /// The running job's entry in `State`, for job functions that read it.
@@ -83,7 +84,7 @@ impl FakeJobEnvironment {
         self.script.lock().unwrap().insert(key.to_owned(), end);
     }
 
-    pub fn take_requests(&self) -> Vec<CommandRequest> {
+    pub fn take_requests(&self) -> Vec<JobOsCommandRequest> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
 
@@ -92,7 +93,7 @@ impl FakeJobEnvironment {
     }
 }
 
-fn success_record(request: &CommandRequest) -> CommandRecord {
+fn success_record(request: &JobOsCommandRequest) -> CommandRecord {
     let output = match request.argv.get(1).map(String::as_str) {
         Some("show") => "Id=x.service\nLoadState=loaded\nActiveState=active\nSubState=running\n",
         Some("list-units") => "x.service loaded active running The service x\n",
@@ -101,10 +102,10 @@ fn success_record(request: &CommandRequest) -> CommandRecord {
     super::cluster::command_record(&request.key, request.node, "ok", output)
 }
 
-impl HistoryReader for FakeJobEnvironment {
+impl JobHistoryReader for FakeJobEnvironment {
     fn scan_records(
         &self,
-        _: &HistoryRecordQuery,
+        _: &TimelineScanFilter,
         _: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         Ok(HistoryScanCoverage::Complete)
@@ -146,15 +147,15 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccess {
+    fn history(&self) -> &dyn HistoryAccessForJobs {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccess {
+    fn cluster(&self) -> &dyn ClusterAccessForJobs {
         self
     }
 
-    fn devices(&self) -> &dyn ProbeAndImageStoreAccess {
+    fn devices(&self) -> &dyn DeviceAccessForJobs {
         self
     }
 
@@ -164,7 +165,7 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
 
     fn run_command(
         &self,
-        request: CommandRequest,
+        request: JobOsCommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let scripted = self.script.lock().unwrap().get(&request.key).cloned();
         let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
@@ -258,7 +259,7 @@ impl stub::StubSecrets for FakeJobEnvironment {
 
     fn check_certificate(
         &self,
-        offer: &CertificateCheckRequest,
+        offer: &ServerCertificateValidationRequest,
     ) -> Result<ValidatedTlsCertificateChain, JobError> {
         if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
             return Err(JobError::Failed(format!("the names are {:?}", offer.names)));

@@ -5,7 +5,7 @@ use crate::{NODE_JOIN, find_job};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::raft_proposal::JobReadsWritesAndOutput;
+use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::Outcome::{self, Declined, Failed, Ok as Well, Timeout};
 
@@ -34,13 +34,13 @@ fn single_voter() -> Cluster {
 }
 
 /// Plans a job from scratch, without values recorded by earlier runs.
-fn plan(cluster: &Cluster, name: &str, params: Value) -> JobReadsWritesAndOutput {
+fn plan(cluster: &Cluster, name: &str, params: Value) -> JobFunctionResult {
     cluster.environment.recorded.lock().unwrap().clear();
     cluster.plan("root", find_job(name).unwrap(), params, false)
 }
 
 #[track_caller]
-fn assert_plan_outcome(plan: &JobReadsWritesAndOutput, outcome: Outcome, text: &str) {
+fn assert_plan_outcome(plan: &JobFunctionResult, outcome: Outcome, text: &str) {
     assert_eq!(plan.outcome, outcome, "{plan:?}");
     let why = plan.error.clone().unwrap_or_default();
     assert!(why.contains(text), "{why} does not say {text:?}");
@@ -52,7 +52,7 @@ fn issue_token(cluster: &mut Cluster, params: Value) -> AppliedJobResult {
 }
 
 /// Plans the join of a node that presents this key and the issued token.
-fn join(cluster: &Cluster, key: &str, more: Value) -> JobReadsWritesAndOutput {
+fn join(cluster: &Cluster, key: &str, more: Value) -> JobFunctionResult {
     let id = cluster.state.join_tokens.keys().next().unwrap().to_string();
     let mut params = json!({"name": "n14", "address": "127.0.0.14:20003", "token_id": id,
         "key_hash": key});
@@ -61,7 +61,7 @@ fn join(cluster: &Cluster, key: &str, more: Value) -> JobReadsWritesAndOutput {
 }
 
 /// Simulates the apply of a plan that changes the membership.
-fn apply_member_change(cluster: &mut Cluster, plan: &JobReadsWritesAndOutput) {
+fn apply_member_change(cluster: &mut Cluster, plan: &JobFunctionResult) {
     let change = plan.member.as_ref().expect("it changes a member");
     assert!(cluster.state.is_member_change_valid(change), "{change:?}");
     let roles = &mut cluster.state.members;

@@ -4,7 +4,7 @@
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{State, feature_level, general_settings};
@@ -120,7 +120,7 @@ fn resolve_token_owner<'a>(
 
 fn valid_tokens<'a>(
     state: &'a State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a ApiToken)> + use<'a> {
     let now = caller.now;
     state.api_tokens.iter().filter(move |(_, it)| it.is_valid(now)).map(|(id, it)| (&**id, it))
@@ -130,7 +130,7 @@ fn valid_tokens<'a>(
 /// 0 means that the token never expires.
 fn validate_new_token_and_get_ttl(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<u64, RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;
@@ -214,7 +214,7 @@ fn token_list(run: &Run) -> Value {
 
 fn find_token_to_revoke<'a>(
     state: &'a State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{
-    CallingUserAndTime, JobDeclaration, JobParamRedaction, Param, ParamType, Params,
+    JobCaller, JobDeclaration, JobParamRedaction, Param, ParamType, Params,
 };
 use tiebeam_proto::RpcError;
 
@@ -65,7 +65,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
-    let principal = CallingUserAndTime { user, ..run.caller_and_time() };
+    let principal = JobCaller { user, ..run.caller_and_time() };
     let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),

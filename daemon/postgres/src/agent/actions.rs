@@ -5,9 +5,9 @@ use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::copy_from_primary::StandbyResync;
 use crate::instance_directory::remove_tree;
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::psql_session::{local_psql_command, sql_literal};
-use crate::server_log::PostgresLogOffset;
+use crate::server_log::PostgresServerLogOffset;
 use crate::server_process::send_signal;
 use crate::wal_archiver::{self, WalSegmentArchiveAction};
 use crate::{crash_recovery, server_config, timeline_files};
@@ -112,7 +112,7 @@ impl PostgresAgent {
         self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
         server_config::write_hba_and_certificate(&self.directory, &self.system_user)?;
         self.apply_replication_settings(input, settings.clone())?;
-        self.log_offset = PostgresLogOffset::at_end(&self.directory.logs);
+        self.log_offset = PostgresServerLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
         // Skip crash recovery if the data is stale, which the metadata records as a raft id of 0.
         // Recovery would write WAL on a timeline that another primary has continued.
@@ -176,7 +176,7 @@ impl PostgresAgent {
         input: &PostgresAgentDesiredStateMessage,
     ) -> Result<(), String> {
         if version != self.version {
-            self.programs = PostgresPrograms::find(&input.settings, version)?;
+            self.programs = PostgresBinDirectory::find(&input.settings, version)?;
             self.version = version;
         }
         Ok(())

@@ -10,9 +10,9 @@ use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::copy_from_primary::PrimaryReadyForResyncCheck;
 use crate::disk_monitor::{ANSWER_TIMEOUT, PostgresDiskHealthMonitor};
 use crate::instance_directory::{PostgresInstanceDirectory, disk_path, remove_tree};
-use crate::programs::PostgresPrograms;
+use crate::programs::PostgresBinDirectory;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
-use crate::server_log::{PostgresLogOffset, append_agent_log};
+use crate::server_log::{PostgresServerLogOffset, append_agent_log};
 use crate::server_process::PostmasterProcess;
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
 use crate::{control_file, database_os_user, server_config, timeline_files};
@@ -39,7 +39,7 @@ const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 struct PostgresAgent {
     directory: PostgresInstanceDirectory,
-    programs: PostgresPrograms,
+    programs: PostgresBinDirectory,
     /// The major version of `programs`.
     version: u32,
     system_user: String,
@@ -63,7 +63,7 @@ struct PostgresAgent {
     primary_check: PrimaryReadyForResyncCheck,
     ready_primary: Option<PrimaryReadinessCheckResult>,
     disk: PostgresDiskHealthMonitor,
-    log_offset: PostgresLogOffset,
+    log_offset: PostgresServerLogOffset,
     /// The error of the last action, if it failed.
     action_error: Option<String>,
     /// The time since which a server that accepts connections has not answered.
@@ -127,7 +127,7 @@ impl PostgresAgent {
     fn open(input: &PostgresAgentDesiredStateMessage) -> Result<PostgresAgent, String> {
         let user = database_os_user::database_user(&input.settings)?;
         database_os_user::become_user(&user)?;
-        let programs = PostgresPrograms::find(&input.settings, input.version)?;
+        let programs = PostgresBinDirectory::find(&input.settings, input.version)?;
         let disk = disk_path(&input.settings, &input.disk)?;
         let directory = PostgresInstanceDirectory::lock(&disk, &input.volume, &input.directory)?;
         let metadata = directory.read_metadata()?;
@@ -148,7 +148,7 @@ impl PostgresAgent {
             primary_check: PrimaryReadyForResyncCheck::default(),
             ready_primary: None,
             disk: PostgresDiskHealthMonitor::start(directory.root.clone()),
-            log_offset: PostgresLogOffset::at_end(&directory.logs),
+            log_offset: PostgresServerLogOffset::at_end(&directory.logs),
             action_error: None,
             unanswered_since: None,
             set_aside: (Vec::new(), None),

@@ -4,17 +4,17 @@ use super::redfish::{
     allowed_parameter_values, collection_member_paths, get_linked_resource, read_collection,
 };
 use super::redfish_client::RedfishClient;
-use super::update_service_discovery::BmcUpdateService;
+use super::update_service_discovery::RedfishUpdateServiceResources;
 use super::{image_upload, redfish_tasks};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::check_result::{DeviceHealthCheckReadFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth, resource_id,
 };
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
-use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_proto::time::Time;
 
 /// Reads the firmware inventory of the system at `path`. Also adds vendor-specific details to the
@@ -22,11 +22,11 @@ use tiebeam_proto::time::Time;
 pub async fn read_inventory(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
-    described: &mut BmcSystem,
+    described: &mut BmcComputerSystem,
     depth: &FirmwarePollDepth,
-) -> Result<BmcFirmwareInventory, DeviceHealthCheckReadFailure> {
+) -> Result<BmcFirmwareInventory, DeviceCheckFailure> {
     let mut found = BmcFirmwareInventory::default();
-    let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
+    let mut bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     if let FirmwarePollDepth::Watch(Some(own)) = depth {
         found.tasks.extend(redfish_tasks::read_task(client, &bmc, own).await?);
     }
@@ -58,9 +58,9 @@ pub async fn read_inventory(
 /// Reads the conditions that decide whether and how the BMC can receive an image.
 async fn read_update_preconditions(
     client: &mut RedfishClient<'_>,
-    bmc: &mut BmcUpdateService<'_>,
+    bmc: &mut RedfishUpdateServiceResources<'_>,
     found: &mut BmcFirmwareInventory,
-) -> Result<(), DeviceHealthCheckReadFailure> {
+) -> Result<(), DeviceCheckFailure> {
     let all_chassis = bmc.read_enclosure_and_list_chassis(client).await?;
     let profile = bmc.vendor_profile();
     let protocols =
@@ -97,8 +97,8 @@ async fn read_update_preconditions(
 /// needs about a second for each request.
 async fn read_installed_firmware(
     client: &mut RedfishClient<'_>,
-    bmc: &BmcUpdateService<'_>,
-) -> Result<Vec<(String, Value)>, DeviceHealthCheckReadFailure> {
+    bmc: &RedfishUpdateServiceResources<'_>,
+) -> Result<Vec<(String, Value)>, DeviceCheckFailure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
     let mut listed = Vec::new();
     if let Some(path) = list["@odata.id"].as_str()
@@ -135,7 +135,10 @@ async fn read_installed_firmware(
 }
 
 /// The reason why the BMC cannot download an image from a node.
-fn download_unsupported_reason(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
+fn download_unsupported_reason(
+    bmc: &RedfishUpdateServiceResources<'_>,
+    protocols: &[String],
+) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())
     } else if bmc.simple_update_path().is_none() {
@@ -156,7 +159,7 @@ fn has_critical_health(part: &Value) -> bool {
 async fn find_failed_power_supply(
     client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
-) -> Result<Option<String>, DeviceHealthCheckReadFailure> {
+) -> Result<Option<String>, DeviceCheckFailure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = get_linked_resource(client, &chassis["Power"]).await?;

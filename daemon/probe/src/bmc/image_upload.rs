@@ -1,21 +1,19 @@
 //! Uploads an image as a request body, for BMCs that cannot download it. The file is streamed and
 //! never fully in memory.
 
-use super::firmware_requests::{
-    PreparedBmcRequest, action_not_offered_error, build_target_parameters,
+use super::firmware_update_requests::{
+    PreparedBmcUpdateRequest, action_not_offered_error, build_target_parameters,
 };
 use super::redfish_client::{RedfishClient, RedfishRequestBody};
-use super::update_service_discovery::BmcUpdateService;
+use super::update_service_discovery::RedfishUpdateServiceResources;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::BmcImageUploadRequest;
-use tiebeam_devices::check_result::{
-    DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
-};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::probe_action_request::BmcImageUploadRequest;
 use tokio::io::AsyncReadExt;
 
 const MULTIPART: &str = "MultipartHttpPushUri";
@@ -32,9 +30,9 @@ pub fn supports_upload(service: &Value) -> bool {
 /// Builds the path and the body of an upload request.
 pub async fn build_upload_request(
     client: &mut RedfishClient<'_>,
-    bmc: &BmcUpdateService<'_>,
+    bmc: &RedfishUpdateServiceResources<'_>,
     upload: &BmcImageUploadRequest,
-) -> Result<PreparedBmcRequest, DeviceHealthCheckReadFailure> {
+) -> Result<PreparedBmcUpdateRequest, DeviceCheckFailure> {
     let service = &bmc.service;
     let max_bytes = service["MaxImageSizeBytes"].as_u64();
     if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
@@ -44,7 +42,7 @@ pub async fn build_upload_request(
     let Some(path) = sanitized_string(&service[MULTIPART]) else {
         let path = sanitized_string(&service[PLAIN]).ok_or_else(action_not_offered_error)?;
         let kind = "application/octet-stream".to_owned();
-        return Ok(PreparedBmcRequest::Upload(
+        return Ok(PreparedBmcUpdateRequest::Upload(
             path,
             streamed_file_payload(upload, kind, Default::default()).await?,
         ));
@@ -69,7 +67,7 @@ pub async fn build_upload_request(
         + &start(&file, "application/octet-stream");
     let around = (before, format!("\r\n--{boundary}--\r\n"));
     let kind = format!("multipart/form-data; boundary={boundary}");
-    Ok(PreparedBmcRequest::Upload(path, streamed_file_payload(upload, kind, around).await?))
+    Ok(PreparedBmcUpdateRequest::Upload(path, streamed_file_payload(upload, kind, around).await?))
 }
 
 /// Streams the node's copy of the file, between the strings `before` and `after`.
@@ -77,7 +75,7 @@ async fn streamed_file_payload(
     upload: &BmcImageUploadRequest,
     kind: String,
     (before, after): (String, String),
-) -> Result<RedfishRequestBody, DeviceHealthCheckReadFailure> {
+) -> Result<RedfishRequestBody, DeviceCheckFailure> {
     let lacking =
         || DeviceCheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;

@@ -10,10 +10,10 @@ use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{action_deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
-use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::probe_action_request::BmcPowerAction;
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tokio::net::UdpSocket;
 
 /// "Get Channel Authentication Capabilities" outside a session: RMCP header, session header, and
@@ -26,7 +26,7 @@ const CIPHERS: [u8; 2] = [17, 3];
 const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.
-pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceHealthCheckReadFailure> {
+pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
     with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
@@ -46,7 +46,7 @@ pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceHealthC
 /// Performs one BMC operation over IPMI.
 pub async fn run_operation(
     mut conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     if !conversation.login.ipmi {
         return Err(
             DeviceCheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
@@ -54,8 +54,10 @@ pub async fn run_operation(
     }
     check_bmc_responds(conversation.address).await?;
     let (cipher, power) = read_power_state(&mut conversation).await?;
-    let mut system =
-        BmcSystem { power: Some(power.resulting_power_state().to_owned()), ..BmcSystem::default() };
+    let mut system = BmcComputerSystem {
+        power: Some(power.resulting_power_state().to_owned()),
+        ..BmcComputerSystem::default()
+    };
     if conversation.operation != BmcOperation::ReadStatus {
         system.is = read_identity(&conversation, cipher).await?;
         conversation.check_identity(&system)?;
@@ -63,9 +65,9 @@ pub async fn run_operation(
     let mut sent = String::new();
     if let BmcOperation::Switch { to, needed_s } = conversation.operation {
         let word = match to {
-            PowerRequest::SoftOff => "soft",
-            PowerRequest::Reset => "reset",
-            PowerRequest::On | PowerRequest::Off => to.resulting_power_state(),
+            BmcPowerAction::SoftOff => "soft",
+            BmcPowerAction::Reset => "reset",
+            BmcPowerAction::On | BmcPowerAction::Off => to.resulting_power_state(),
         };
         action_deadline::ensure_time_left(needed_s)?;
         let ended = run_ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
@@ -87,7 +89,7 @@ async fn run_ipmitool(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
     args: &[&str],
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let BmcOperationContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
@@ -107,7 +109,7 @@ async fn run_ipmitool(
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power_state(
     conversation: &mut BmcOperationContext<'_>,
-) -> Result<(u8, PowerRequest), DeviceHealthCheckReadFailure> {
+) -> Result<(u8, BmcPowerAction), DeviceCheckFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
         conversation.target.pins.cipher.filter(|_| conversation.operation != BmcOperation::Trust);
@@ -118,7 +120,7 @@ async fn read_power_state(
         ended = run_ipmitool(conversation, cipher, &["-v", "chassis", "power", "status"]).await?;
         let mut lines = ended.output.lines();
         let word = lines.find_map(|line| line.trim().strip_prefix("Chassis Power is "));
-        if let Some(power) = word.and_then(PowerRequest::from_name) {
+        if let Some(power) = word.and_then(BmcPowerAction::from_name) {
             conversation.state.logins.record_accepted(conversation.login, "");
             return Ok((cipher, power));
         }
@@ -190,7 +192,7 @@ impl IpmiLoginFailure {
 async fn read_identity(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
-) -> Result<HardwareIdentity, DeviceHealthCheckReadFailure> {
+) -> Result<HardwareIdentity, DeviceCheckFailure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tiebeam_devices::check_result::{
-    DENIED, DeviceCheckFailureKind, DeviceHealthCheckReadFailure, TRIED_AGAIN,
+    DENIED, DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN,
 };
 use tiebeam_devices::probe_protocol::DeviceCredential;
 
@@ -26,7 +26,7 @@ fn credential_fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialH
 struct BmcLoginDenialHistory {
     has_worked: bool,
     denials_in_a_row: usize,
-    last_denial: Option<(Instant, DeviceHealthCheckReadFailure)>,
+    last_denial: Option<(Instant, DeviceCheckFailure)>,
 }
 
 impl BmcLoginDenialHistory {
@@ -70,7 +70,7 @@ impl BmcLoginPacer {
         login: &DeviceCredential,
         key: &str,
         pause_max: Duration,
-    ) -> Result<(), DeviceHealthCheckReadFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         let history = self.login_attempts_mut(login, key);
         match &history.last_denial {
             Some((when, failure)) if when.elapsed() < history.backoff_duration().min(pause_max) => {
@@ -93,7 +93,7 @@ impl BmcLoginPacer {
         login: &DeviceCredential,
         key: &str,
         detail: &str,
-    ) -> DeviceHealthCheckReadFailure {
+    ) -> DeviceCheckFailure {
         let history = self.login_attempts_mut(login, key);
         history.denials_in_a_row += 1;
         let pause = history.backoff_duration();

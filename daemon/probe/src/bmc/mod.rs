@@ -2,7 +2,7 @@
 //! immediately.
 
 mod firmware_inventory;
-mod firmware_requests;
+mod firmware_update_requests;
 mod image_upload;
 mod ipmi;
 mod login_pacer;
@@ -21,17 +21,17 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, PowerRequest,
-};
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tiebeam_devices::device_config::{
     BmcConnectionSettings, BmcProtocol, DeviceConnectionTarget, DeviceTrustPins,
 };
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
+use tiebeam_devices::probe_action_request::{
+    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcPowerAction,
+};
+use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCredential, DeviceCredentials};
 
 /// The longest time for which an earlier denied login blocks a power-on request. Other requests may
 /// be blocked for minutes.
@@ -51,7 +51,7 @@ struct BmcLoginState {
     needs_session: bool,
     /// The time at which the BMC last failed to respond. Queued requests for its other systems fail
     /// immediately instead of timing out again.
-    last_timeout: Option<(Instant, DeviceHealthCheckReadFailure)>,
+    last_timeout: Option<(Instant, DeviceCheckFailure)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub enum BmcOperation<'a> {
     Discover,
     /// Verifies the machine's identity and sends one power request, if `needed_s` seconds remain
     /// before the deadline.
-    Switch { to: PowerRequest, needed_s: u64 },
+    Switch { to: BmcPowerAction, needed_s: u64 },
     /// Reads the machine's status and firmware inventory.
     Inventory(&'a FirmwarePollDepth),
     /// Verifies the machine's identity and sends one firmware update request.
@@ -79,7 +79,7 @@ pub struct BmcOperationReport {
     /// `device_trust` stores these values.
     pub pins: DeviceTrustPins,
     /// The device's system, or all systems for a discovery.
-    pub systems: Vec<BmcSystem>,
+    pub systems: Vec<BmcComputerSystem>,
     /// A description of the power request that was sent and of the BMC's response. Only a later
     /// poll shows whether the request took effect.
     pub sent: String,
@@ -104,9 +104,9 @@ impl BmcOperationContext<'_> {
     }
 
     /// Fails while the credential is paused after a denial.
-    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceHealthCheckReadFailure> {
+    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceCheckFailure> {
         let pause_max = match self.operation {
-            BmcOperation::Switch { to: PowerRequest::On, .. } => PAUSE_BEFORE_ON,
+            BmcOperation::Switch { to: BmcPowerAction::On, .. } => PAUSE_BEFORE_ON,
             _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
         };
         self.state.logins.check_not_paused(self.login, key, pause_max)
@@ -114,7 +114,7 @@ impl BmcOperationContext<'_> {
 
     /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
     /// on the wrong machine would be misleading.
-    fn check_identity(&self, system: &BmcSystem) -> Result<(), DeviceHealthCheckReadFailure> {
+    fn check_identity(&self, system: &BmcComputerSystem) -> Result<(), DeviceCheckFailure> {
         let other = self.target.is.describe_mismatch(&system.is);
         other.map_or(Ok(()), |why| {
             Err(DeviceCheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
@@ -125,7 +125,7 @@ impl BmcOperationContext<'_> {
 /// Resolves the BMC's socket address.
 pub async fn resolve_address(
     bmc: &BmcConnectionSettings,
-) -> Result<SocketAddr, DeviceHealthCheckReadFailure> {
+) -> Result<SocketAddr, DeviceCheckFailure> {
     net::resolve_first_address(
         &bmc.address.host,
         bmc.address.port.unwrap_or(bmc.kind.default_port()),
@@ -150,7 +150,7 @@ pub async fn run_operation(
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     operation: BmcOperation<'_>,
-) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let bmc = target
         .bmc
         .as_ref()

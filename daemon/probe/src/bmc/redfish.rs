@@ -2,23 +2,23 @@
 //! comes from the BMC's own links, because vendors name their systems differently.
 
 use super::redfish_client::RedfishClient;
-use super::update_service_discovery::BmcUpdateService;
+use super::update_service_discovery::RedfishUpdateServiceResources;
 use super::{
-    BmcOperation, BmcOperationContext, BmcOperationReport, firmware_inventory, firmware_requests,
-    redfish_tasks,
+    BmcOperation, BmcOperationContext, BmcOperationReport, firmware_inventory,
+    firmware_update_requests, redfish_tasks,
 };
 use crate::action_deadline;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
 };
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::vendor_profiles::{self, VendorDetectionResources};
-use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::probe_action_request::BmcPowerAction;
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 
 /// The Redfish service root, which is the only path that is the same on every BMC.
 pub const ROOT: &str = "/redfish/v1/";
@@ -32,7 +32,7 @@ const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 
 /// Performs one BMC operation over Redfish.
 pub async fn run_operation(
     conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
         BmcOperation::Discover => discover_systems(&mut client).await,
@@ -46,19 +46,19 @@ pub async fn run_operation(
 
 async fn discover_systems(
     client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let mut report = BmcOperationReport::default();
     for path in list_systems(client).await? {
         let resource = read_system(client, &path).await?;
         let reset_types = allowed_reset_types(client, &resource).await?;
-        report.systems.push(BmcSystem { reset_types, ..parse_system(&path, &resource) });
+        report.systems.push(BmcComputerSystem { reset_types, ..parse_system(&path, &resource) });
     }
     Ok(report)
 }
 
 async fn run_system_operation(
     client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceHealthCheckReadFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let (path, resource) = find_system(client).await?;
     let mut system = parse_system(&path, &resource);
     client.conversation.check_identity(&system)?;
@@ -99,7 +99,8 @@ async fn run_system_operation(
         }
         BmcOperation::Update(step) => {
             report.receipt =
-                Box::pin(firmware_requests::send_update_request(client, &resource, step)).await?
+                Box::pin(firmware_update_requests::send_update_request(client, &resource, step))
+                    .await?
         }
         _ => {}
     }
@@ -111,8 +112,8 @@ async fn run_system_operation(
 async fn find_running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Option<String>, DeviceHealthCheckReadFailure> {
-    let bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
+) -> Result<Option<String>, DeviceCheckFailure> {
+    let bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     for (task, resource) in redfish_tasks::list_update_tasks(client, &bmc).await? {
         let state = resource["TaskState"].as_str().unwrap_or_default();
         let has_handed_over = state == "Completed" && task.phase == BmcTaskPhase::Running;
@@ -127,7 +128,7 @@ async fn find_running_update_task(
 /// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.
 async fn find_system(
     client: &mut RedfishClient<'_>,
-) -> Result<(String, Value), DeviceHealthCheckReadFailure> {
+) -> Result<(String, Value), DeviceCheckFailure> {
     let BmcOperationContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
     if let Some(path) = target.pins.system.as_ref().filter(is_selected)
@@ -147,7 +148,7 @@ async fn find_system(
 async fn read_system(
     client: &mut RedfishClient<'_>,
     path: &str,
-) -> Result<Value, DeviceHealthCheckReadFailure> {
+) -> Result<Value, DeviceCheckFailure> {
     let resource = Some(client.get(path).await?).filter(Value::is_object);
     resource.ok_or_else(|| {
         DeviceCheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
@@ -156,9 +157,7 @@ async fn read_system(
 
 /// The paths of the BMC's Redfish systems. If the BMC lists no systems, returns the path of its
 /// enclosure chassis instead.
-async fn list_systems(
-    client: &mut RedfishClient<'_>,
-) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, DeviceCheckFailure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.
     let answer = client.get_unauthenticated(ROOT).await?;
@@ -187,7 +186,7 @@ async fn list_systems(
 pub async fn get_linked_resource(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Value, DeviceHealthCheckReadFailure> {
+) -> Result<Value, DeviceCheckFailure> {
     let Some(path) = link["@odata.id"].as_str() else { return Ok(Value::Null) };
     client.get(path).await
 }
@@ -196,7 +195,7 @@ pub async fn get_linked_resource(
 pub async fn collection_member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let entries = read_collection(client, link).await?;
     let paths =
         Vec::from_iter(entries.iter().filter_map(|entry| sanitized_string(&entry["@odata.id"])));
@@ -211,7 +210,7 @@ pub async fn collection_member_paths(
 pub async fn read_collection(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<Value>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<Value>, DeviceCheckFailure> {
     let mut entries = Vec::new();
     let mut pages = Vec::new();
     let mut next = link["@odata.id"].as_str().map(str::to_owned);
@@ -234,15 +233,15 @@ pub async fn read_collection(
     Ok(entries)
 }
 
-fn parse_system(path: &str, resource: &Value) -> BmcSystem {
+fn parse_system(path: &str, resource: &Value) -> BmcComputerSystem {
     let field = |name: &str| sanitized_string(&resource[name]);
     // Some BMCs show a UUID of zeros until the host has started once.
     let uuid = field("UUID").filter(|uuid| uuid.contains(|c| !"0-".contains(c)));
     let known = |word: String| {
-        PowerRequest::from_name(&word.to_lowercase())
+        BmcPowerAction::from_name(&word.to_lowercase())
             .map_or(word, |to| to.resulting_power_state().into())
     };
-    BmcSystem {
+    BmcComputerSystem {
         system: resource["ChassisType"].is_null().then(|| resource_id(path).to_owned()),
         is: HardwareIdentity {
             maker: field("Manufacturer"),
@@ -252,7 +251,7 @@ fn parse_system(path: &str, resource: &Value) -> BmcSystem {
         },
         power: field("PowerState").map(known),
         health: worst_health(&resource["Status"]),
-        ..BmcSystem::default()
+        ..BmcComputerSystem::default()
     }
 }
 
@@ -273,7 +272,7 @@ fn system_reset_action(system: &Value) -> &Value {
 async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     allowed_parameter_values(client, system_reset_action(system), "ResetType").await
 }
 
@@ -283,7 +282,7 @@ pub async fn allowed_parameter_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
     name: &str,
-) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let mut allowed = action[format!("{name}@Redfish.AllowableValues")].clone();
     if let (Value::Null, Some(path)) = (&allowed, action["@Redfish.ActionInfo"].as_str()) {
         let about = client.get(path).await?;
@@ -298,9 +297,9 @@ pub async fn allowed_parameter_values(
 async fn send_power_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
-    to: PowerRequest,
+    to: BmcPowerAction,
     needed_s: u64,
-) -> Result<String, DeviceHealthCheckReadFailure> {
+) -> Result<String, DeviceCheckFailure> {
     let Some(target_url) = system_reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {
@@ -313,12 +312,12 @@ async fn send_power_request(
     };
     let listed = allowed_reset_types(client, system).await?;
     let fitting: &[&str] = match to {
-        PowerRequest::On => &["On", "ForceOn"],
-        PowerRequest::Off => &["ForceOff"],
+        BmcPowerAction::On => &["On", "ForceOn"],
+        BmcPowerAction::Off => &["ForceOff"],
         // HPE Cray EX lists `Off` in addition to `ForceOff`, and uses `Off` for a graceful
         // shutdown.
-        PowerRequest::SoftOff => &["GracefulShutdown", "Off"],
-        PowerRequest::Reset => &["ForceRestart"],
+        BmcPowerAction::SoftOff => &["GracefulShutdown", "Off"],
+        BmcPowerAction::Reset => &["ForceRestart"],
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceHealthCheckReadFailure, sanitized_string,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
 };
 use tiebeam_devices::device_config::BmcConnectionSettings;
 
@@ -77,11 +77,11 @@ pub struct RedfishClient<'a> {
     link: KeyPinnedBmcConnection,
 }
 
-fn http_failure(error: impl std::fmt::Display) -> DeviceHealthCheckReadFailure {
+fn http_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn certificate_changed_error() -> DeviceHealthCheckReadFailure {
+fn certificate_changed_error() -> DeviceCheckFailure {
     DeviceCheckFailureKind::Changed
         .into_failure("the BMC's certificate has changed; see device_trust")
 }
@@ -106,7 +106,7 @@ impl KeyPinnedBmcConnection {
     async fn handshake(
         &mut self,
         peer: tls::UntrustedTlsConnection,
-    ) -> Result<(), DeviceHealthCheckReadFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         if peer.key != self.key {
             return Err(certificate_changed_error());
         }
@@ -121,7 +121,7 @@ impl KeyPinnedBmcConnection {
 
     async fn take_or_open_http_connection(
         &mut self,
-    ) -> Result<SendRequest<Body>, DeviceHealthCheckReadFailure> {
+    ) -> Result<SendRequest<Body>, DeviceCheckFailure> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -138,7 +138,7 @@ impl KeyPinnedBmcConnection {
         method: Method,
         link: &str,
         RedfishRequestBody { type_and_length: about, body, if_match }: RedfishRequestBody,
-    ) -> Result<Response<Value>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let limit =
             if method == Method::POST { self.timeout.max(ACTION_TIMEOUT) } else { self.timeout };
         let path = url_path(link).ok_or_else(|| http_failure("a link is no path"))?;
@@ -188,7 +188,7 @@ impl KeyPinnedBmcConnection {
     async fn get_with_redirects(
         &mut self,
         path: &str,
-    ) -> Result<Response<Value>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.send(Method::GET, &link, RedfishRequestBody::default()).await?;
@@ -231,7 +231,7 @@ impl<'a> RedfishClient<'a> {
     /// Connects, and fails unless the BMC's key is trusted to receive a password.
     pub async fn connect(
         conversation: BmcOperationContext<'a>,
-    ) -> Result<RedfishClient<'a>, DeviceHealthCheckReadFailure> {
+    ) -> Result<RedfishClient<'a>, DeviceCheckFailure> {
         let BmcOperationContext { bmc, address, target, operation: purpose, .. } = conversation;
         let limit = conversation.response_timeout();
         let peer = tls::connect(bmc, address, limit).await?;
@@ -267,7 +267,7 @@ impl<'a> RedfishClient<'a> {
     pub async fn get_unauthenticated(
         &mut self,
         path: &str,
-    ) -> Result<Response<Value>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         self.link.get_with_redirects(path).await
     }
 
@@ -288,7 +288,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Reads a resource; null if there is none.
-    pub async fn get(&mut self, path: &str) -> Result<Value, DeviceHealthCheckReadFailure> {
+    pub async fn get(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         if self.link.login.is_none() {
             self.log_in().await?;
         }
@@ -340,7 +340,7 @@ impl<'a> RedfishClient<'a> {
         path: &str,
         body: &Value,
         etag: Option<&str>,
-    ) -> Result<Response<Value>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let mut path = path.to_owned();
         let mut if_match = None;
         let mut repeats = 0;
@@ -368,7 +368,7 @@ impl<'a> RedfishClient<'a> {
 
     /// Reconnects if the BMC has closed the connection. If this call fails, the caller knows that
     /// no request was sent.
-    pub async fn reconnect_if_closed(&mut self) -> Result<(), DeviceHealthCheckReadFailure> {
+    pub async fn reconnect_if_closed(&mut self) -> Result<(), DeviceCheckFailure> {
         self.link.open = Some(self.link.take_or_open_http_connection().await?);
         Ok(())
     }
@@ -379,7 +379,7 @@ impl<'a> RedfishClient<'a> {
         method: Method,
         path: &str,
         body: RedfishRequestBody,
-    ) -> Result<Response<Value>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         self.link.send(method, path, body).await
     }
 
@@ -388,7 +388,7 @@ impl<'a> RedfishClient<'a> {
     /// A 202 response without `TaskState` counts as a running task, because a task monitor may
     /// signal that by its HTTP status alone. Only 401 and 503 count as errors, because BMCs return
     /// all kinds of error statuses for an expired task.
-    pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceHealthCheckReadFailure> {
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         let answer = self.link.get_with_redirects(path).await?;
         self.has_unreadable_task |= answer.status().is_server_error();
         match answer.status() {
@@ -409,7 +409,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Records that the BMC has denied the login, and returns the failure.
-    pub fn record_login_denied(&mut self, detail: &str) -> DeviceHealthCheckReadFailure {
+    pub fn record_login_denied(&mut self, detail: &str) -> DeviceCheckFailure {
         self.conversation.state.logins.record_denied(
             self.conversation.login,
             &self.link.key,
@@ -418,7 +418,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Sets up authentication. HTTP Basic is preferred, because it leaves no session on the BMC.
-    async fn log_in(&mut self) -> Result<(), DeviceHealthCheckReadFailure> {
+    async fn log_in(&mut self) -> Result<(), DeviceCheckFailure> {
         let login = self.conversation.login;
         self.conversation.check_login_allowed(&self.link.key)?;
         if self.conversation.state.needs_session {
@@ -429,7 +429,7 @@ impl<'a> RedfishClient<'a> {
         Ok(())
     }
 
-    async fn open_session(&mut self) -> Result<(), DeviceHealthCheckReadFailure> {
+    async fn open_session(&mut self) -> Result<(), DeviceCheckFailure> {
         let login = self.conversation.login;
         self.link.login = None;
         let root = self.get_unauthenticated(ROOT).await?.into_body();

@@ -3,9 +3,9 @@
 
 use super::redfish::{get_linked_resource, read_collection};
 use super::redfish_client::RedfishClient;
-use super::update_service_discovery::BmcUpdateService;
+use super::update_service_discovery::RedfishUpdateServiceResources;
 use serde_json::{Value, json};
-use tiebeam_devices::check_result::{DeviceHealthCheckReadFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
@@ -16,9 +16,9 @@ const TASKS_MAX: usize = 12;
 /// Reads the task at a path, or otherwise the Redfish job with the same id.
 pub async fn read_task(
     client: &mut RedfishClient<'_>,
-    bmc: &BmcUpdateService<'_>,
+    bmc: &RedfishUpdateServiceResources<'_>,
     path: &str,
-) -> Result<Option<BmcTask>, DeviceHealthCheckReadFailure> {
+) -> Result<Option<BmcTask>, DeviceCheckFailure> {
     let lists = bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources());
     let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
     for candidate in [path.to_owned()].into_iter().chain(jobs) {
@@ -34,10 +34,10 @@ pub async fn read_task(
 /// under the task's path.
 async fn parse_task_following_job_link(
     client: &mut RedfishClient<'_>,
-    bmc: &BmcUpdateService<'_>,
+    bmc: &RedfishUpdateServiceResources<'_>,
     path: &str,
     resource: &Value,
-) -> Result<Option<BmcTask>, DeviceHealthCheckReadFailure> {
+) -> Result<Option<BmcTask>, DeviceCheckFailure> {
     let task = bmc.vendor_profile().parse_task(path, resource);
     let Some(job) = BmcTask::successor_bmc_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
@@ -49,8 +49,8 @@ async fn parse_task_following_job_link(
 /// The newest tasks that write firmware, the newest first, each with its resource.
 pub async fn list_update_tasks(
     client: &mut RedfishClient<'_>,
-    bmc: &BmcUpdateService<'_>,
-) -> Result<Vec<(BmcTask, Value)>, DeviceHealthCheckReadFailure> {
+    bmc: &RedfishUpdateServiceResources<'_>,
+) -> Result<Vec<(BmcTask, Value)>, DeviceCheckFailure> {
     // The root's link to the task service and the service's link to its collection are both named
     // `Tasks`.
     let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
@@ -77,7 +77,7 @@ pub async fn list_update_tasks(
 async fn newest_task_paths(
     client: &mut RedfishClient<'_>,
     list: &Value,
-) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let links = read_collection(client, list).await?;
     let mut paths =
         Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));

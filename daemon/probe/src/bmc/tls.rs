@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::BmcConnectionSettings;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
@@ -116,7 +116,7 @@ pub async fn connect(
     bmc: &BmcConnectionSettings,
     address: SocketAddr,
     limit: Duration,
-) -> Result<UntrustedTlsConnection, DeviceHealthCheckReadFailure> {
+) -> Result<UntrustedTlsConnection, DeviceCheckFailure> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| tls_failure(&error))?;
@@ -155,7 +155,7 @@ fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone()).build().ok()
 }
 
-fn tls_failure(error: &Error) -> DeviceHealthCheckReadFailure {
+fn tls_failure(error: &Error) -> DeviceCheckFailure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
     DeviceCheckFailureKind::Failed.into_failure(match error {

@@ -3,7 +3,7 @@
 use super::redfish::{ROOT, collection_member_paths, get_linked_resource};
 use super::redfish_client::RedfishClient;
 use serde_json::Value;
-use tiebeam_devices::check_result::{DeviceHealthCheckReadFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::vendor_profiles::{
     self, BmcVendorProfile, VendorDetectionResources,
@@ -11,7 +11,7 @@ use tiebeam_devices::firmware::vendor_profiles::{
 
 /// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
 /// read.
-pub struct BmcUpdateService<'a> {
+pub struct RedfishUpdateServiceResources<'a> {
     pub root: Value,
     pub system: &'a Value,
     pub service: Value,
@@ -19,14 +19,20 @@ pub struct BmcUpdateService<'a> {
     enclosure: Value,
 }
 
-impl<'a> BmcUpdateService<'a> {
+impl<'a> RedfishUpdateServiceResources<'a> {
     pub async fn fetch_from_bmc(
         client: &mut RedfishClient<'_>,
         system: &'a Value,
-    ) -> Result<Self, DeviceHealthCheckReadFailure> {
+    ) -> Result<Self, DeviceCheckFailure> {
         let root = client.get(ROOT).await?;
         let service = get_linked_resource(client, &root["UpdateService"]).await?;
-        Ok(BmcUpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
+        Ok(RedfishUpdateServiceResources {
+            root,
+            system,
+            service,
+            manager: Value::Null,
+            enclosure: Value::Null,
+        })
     }
 
     /// Reads the BMC's manager resource. Prefers a manager that can be restarted, because blades
@@ -34,7 +40,7 @@ impl<'a> BmcUpdateService<'a> {
     pub async fn read_manager(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<(), DeviceHealthCheckReadFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
             self.manager =
@@ -55,7 +61,7 @@ impl<'a> BmcUpdateService<'a> {
     pub async fn read_enclosure_and_list_chassis(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<Vec<String>, DeviceHealthCheckReadFailure> {
+    ) -> Result<Vec<String>, DeviceCheckFailure> {
         let paths = collection_member_paths(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;
@@ -64,7 +70,7 @@ impl<'a> BmcUpdateService<'a> {
     }
 
     pub fn vendor_detection_resources(&self) -> VendorDetectionResources<'_> {
-        let BmcUpdateService { root, system, service, manager, enclosure } = self;
+        let RedfishUpdateServiceResources { root, system, service, manager, enclosure } = self;
         VendorDetectionResources { root, system, service, manager, enclosure }
     }
 

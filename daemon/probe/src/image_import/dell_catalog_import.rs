@@ -8,10 +8,10 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use tiebeam_devices::firmware::dell_catalog::{self, DellPackage, DellPackageChecksum};
-use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, FirmwareImageMetadata};
+use tiebeam_devices::firmware::dell_catalog::{self, DellPackageChecksum, DellUpdatePackage};
+use tiebeam_devices::firmware::image::{FirmwareImageFileInfo, FirmwareImageMetadata};
 use tiebeam_devices::firmware::image_store_protocol::{
-    DellCatalogImportOptions, DryRunFirmwarePackage, FirmwareImportResult,
+    DellCatalogImportOptions, FirmwareImportPreviewEntry, FirmwareImportResult,
 };
 use tiebeam_proto::canonical::hex;
 
@@ -32,7 +32,7 @@ pub fn has_xml_extension(name: &str) -> bool {
 }
 
 /// A Dell catalog whose file is available locally.
-pub struct DellCatalog<'a> {
+pub struct DellFirmwareCatalog<'a> {
     /// The source of the catalog and of its packages.
     pub source: &'a FirmwareImportSource,
     /// The name of the catalog's file within `source`.
@@ -44,7 +44,7 @@ pub struct DellCatalog<'a> {
     pub origin: &'a str,
 }
 
-fn is_package_selected(package: &DellPackage, selection: &DellCatalogImportOptions) -> bool {
+fn is_package_selected(package: &DellUpdatePackage, selection: &DellCatalogImportOptions) -> bool {
     let Ok(FirmwareImageMetadata { fits, .. }) = FirmwareImageMetadata::parse(&package.fields)
     else {
         return false;
@@ -59,9 +59,9 @@ fn is_package_selected(package: &DellPackage, selection: &DellCatalogImportOptio
 }
 
 /// Drops duplicate entries, and 32-bit packages whose release also has a 64-bit package.
-fn drop_duplicate_packages(packages: &mut Vec<DellPackage>) {
+fn drop_duplicate_packages(packages: &mut Vec<DellUpdatePackage>) {
     let release =
-        |one: &DellPackage| json!([one.fields["version"], one.fields["fits"]]).to_string();
+        |one: &DellUpdatePackage| json!([one.fields["version"], one.fields["fits"]]).to_string();
     let wide: BTreeSet<String> =
         packages.iter().filter(|one| !one.is_32_bit).map(release).collect();
     let mut names = BTreeSet::new();
@@ -70,11 +70,11 @@ fn drop_duplicate_packages(packages: &mut Vec<DellPackage>) {
     });
 }
 
-impl DellCatalog<'_> {
+impl DellFirmwareCatalog<'_> {
     /// Calls `each` for every software component, and returns the catalog's `baseLocation`.
     fn for_each_component(
         &self,
-        mut each: impl FnMut(Option<DellPackage>),
+        mut each: impl FnMut(Option<DellUpdatePackage>),
     ) -> Result<String, String> {
         let root = catalog_xml::for_each_root_child(self.path, "Manifest", |element| {
             if element.name == "SoftwareComponent" {
@@ -109,7 +109,7 @@ impl DellCatalog<'_> {
             let file = split_path(&package.path).1.to_owned();
             if selection.is_dry_run {
                 let bytes = package.bytes.unwrap_or(0);
-                loaded.listed.push(DryRunFirmwarePackage { image: package.name, file, bytes });
+                loaded.listed.push(FirmwareImportPreviewEntry { image: package.name, file, bytes });
                 continue;
             }
             let fetched = self.fetch_package(&package, selection.download.then_some(&base)).await;
@@ -124,7 +124,7 @@ impl DellCatalog<'_> {
     /// file is listed.
     pub fn import_file_if_listed(
         &self,
-        file: &FirmwareFileNameSizeHash,
+        file: &FirmwareImageFileInfo,
         loaded: &mut FirmwareImportResult,
     ) -> Result<bool, String> {
         let checksums = [DellPackageChecksum::Sha256(file.sha256.clone()), md5_of(file)?];
@@ -148,9 +148,9 @@ impl DellCatalog<'_> {
     /// because some exports have no directories, and then to a download from `base`.
     async fn fetch_package(
         &self,
-        package: &DellPackage,
+        package: &DellUpdatePackage,
         base: Option<&String>,
-    ) -> Result<FirmwareFileNameSizeHash, String> {
+    ) -> Result<FirmwareImageFileInfo, String> {
         unpack_archive::check_relative_path(&package.path)?;
         if package.checksums.is_empty() && self.origin.starts_with("http://") {
             return Err("the catalog has no checksum for it, which http:// needs".to_owned());
@@ -178,8 +178,8 @@ impl DellCatalog<'_> {
 
     fn verify_and_add_image(
         &self,
-        mut package: DellPackage,
-        file: &FirmwareFileNameSizeHash,
+        mut package: DellUpdatePackage,
+        file: &FirmwareImageFileInfo,
         loaded: &mut FirmwareImportResult,
     ) -> Result<(), String> {
         if let Some(bytes) = package.bytes.filter(|bytes| *bytes != file.bytes) {
@@ -200,7 +200,7 @@ impl DellCatalog<'_> {
     }
 }
 
-fn md5_of(file: &FirmwareFileNameSizeHash) -> Result<DellPackageChecksum, String> {
+fn md5_of(file: &FirmwareImageFileInfo) -> Result<DellPackageChecksum, String> {
     let hash = || -> std::io::Result<DellPackageChecksum> {
         let mut spooled = std::fs::File::open(&file.sha256)?;
         let mut hash = Md5::new();

@@ -8,7 +8,7 @@ use super::{
 use serde_json::Value;
 use std::path::Path;
 use tiebeam_devices::firmware::hpe_fwpkg;
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImportResult;
 
 const INNER_DESCRIPTION: &str = "payload.json";
@@ -18,7 +18,7 @@ pub fn sidecar_name(name: &str) -> String {
     format!("{}.json", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
-fn read_json(file: &FirmwareFileNameSizeHash) -> Result<Value, String> {
+fn read_json(file: &FirmwareImageFileInfo) -> Result<Value, String> {
     let text = tiebeam_proto::pem::text(&read_description_file(file)?);
     serde_json::from_str(&text).map_err(|why| format!("{} is no JSON: {why}", file.name))
 }
@@ -28,7 +28,7 @@ fn read_json(file: &FirmwareFileNameSizeHash) -> Result<Value, String> {
 pub async fn import_fwpkg(
     source: &FirmwareImportSource,
     name: &str,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let zip = FirmwareImportSource::open_zip(Path::new(&file.sha256));

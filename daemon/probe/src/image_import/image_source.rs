@@ -1,6 +1,6 @@
 //! The sources of image files: a local directory, a web server or an S3 bucket.
 
-use super::spool_writer::ImageSpoolWriter;
+use super::spool_writer::FirmwareImageSpoolWriter;
 use crate::{credential_lookup, http_client};
 use reqwest::{Client, Response, Url};
 use rusty_s3::actions::ListObjectsV2;
@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use std::io::{BufReader, Write};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
-use tiebeam_devices::firmware::image_store_protocol::{DirectoryOrS3Volume, FirmwareImportRequest};
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
+use tiebeam_devices::firmware::image_store_protocol::{FirmwareImportRequest, RemoteVolumeConfig};
 use zip::ZipArchive;
 
 /// The lifetime of a signed URL. It equals the clock skew that S3 tolerates.
@@ -89,7 +89,7 @@ impl FirmwareImportSource {
 
     /// Copies one file from the source into the working directory, where it is named by its
     /// SHA-256.
-    pub async fn fetch_file(&self, name: &str) -> Result<FirmwareFileNameSizeHash, String> {
+    pub async fn fetch_file(&self, name: &str) -> Result<FirmwareImageFileInfo, String> {
         let failed = |error: std::io::Error| format!("{name}: {error}");
         let mut answer = match self {
             FirmwareImportSource::Folder(folder) => {
@@ -97,7 +97,7 @@ impl FirmwareImportSource {
                     Some(resolve_within_directory(folder, name)?).filter(|path| path.is_file());
                 let path =
                     path.ok_or_else(|| format!("{name} is not a file; end a directory with `/`"))?;
-                return ImageSpoolWriter::spool_from_reader(
+                return FirmwareImageSpoolWriter::spool_from_reader(
                     name,
                     &mut std::fs::File::open(path).map_err(failed)?,
                 )
@@ -112,7 +112,8 @@ impl FirmwareImportSource {
                 let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
                 let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
                 let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
-                return ImageSpoolWriter::spool_from_reader(name, &mut member).map_err(failed);
+                return FirmwareImageSpoolWriter::spool_from_reader(name, &mut member)
+                    .map_err(failed);
             }
             FirmwareImportSource::Web(client) => http_get(client, name, name).await?,
             FirmwareImportSource::Bucket(client, at) => {
@@ -124,7 +125,7 @@ impl FirmwareImportSource {
                 .await?
             }
         };
-        let mut spool = ImageSpoolWriter::new().map_err(failed)?;
+        let mut spool = FirmwareImageSpoolWriter::new().map_err(failed)?;
         while let Some(piece) = answer.chunk().await.map_err(http_client::error_without_url)? {
             spool.write_all(&piece).map_err(failed)?;
         }
@@ -200,7 +201,7 @@ fn resolve_within_directory(folder: &Path, name: &str) -> Result<PathBuf, String
     })
 }
 
-fn s3_bucket(volume: &DirectoryOrS3Volume) -> Option<Bucket> {
+fn s3_bucket(volume: &RemoteVolumeConfig) -> Option<Bucket> {
     let url = Url::parse(&volume.url).ok()?;
     let mut endpoint = url.join("/").ok()?;
     let (style, name) = match url.path().trim_matches('/') {

@@ -11,14 +11,14 @@ mod image_source;
 mod spool_writer;
 mod unpack_archive;
 
-use dell_catalog_import::DellCatalog;
+use dell_catalog_import::DellFirmwareCatalog;
 use image_source::FirmwareImportSource;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
-use tiebeam_devices::firmware::image_description_parser::{self, PackagedImageDescription};
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
+use tiebeam_devices::firmware::image_description_parser::{self, FirmwareManifestEntry};
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImportRequest, FirmwareImportResult,
 };
@@ -40,7 +40,7 @@ pub async fn main() -> ExitCode {
         Ok(request) => import_images(&request).await,
         Err(_) => Err("this version cannot read the order".to_owned()),
     };
-    crate::action_stdout::print_progress(json!(loaded));
+    crate::action_progress_output::print_progress(json!(loaded));
     ExitCode::SUCCESS
 }
 
@@ -106,7 +106,7 @@ async fn list_package_files(
 }
 
 enum FirmwareFileOrRepository {
-    File(FirmwareFileNameSizeHash),
+    File(FirmwareImageFileInfo),
     /// A zip archive that holds a firmware repository, and the name of the catalog file inside the
     /// archive.
     Repository(FirmwareImportSource, String),
@@ -152,7 +152,7 @@ async fn import_file(
         FirmwareFileOrRepository::File(file) => file,
         FirmwareFileOrRepository::Repository(zip, inner) => {
             let file = zip.fetch_file(&inner).await?;
-            let catalog = DellCatalog {
+            let catalog = DellFirmwareCatalog {
                 source: &zip,
                 name: &inner,
                 path: Path::new(&file.sha256),
@@ -165,7 +165,8 @@ async fn import_file(
         return add_image(loaded, image, fields, &file);
     }
     if dell_catalog_import::has_xml_extension(name) {
-        let catalog = DellCatalog { source, name, path: Path::new(&file.sha256), origin: name };
+        let catalog =
+            DellFirmwareCatalog { source, name, path: Path::new(&file.sha256), origin: name };
         return import_catalog(request, &catalog, loaded).await;
     }
     // Over plain HTTP, load no accompanying files from the same source. Only the requested file has
@@ -181,7 +182,7 @@ async fn import_file(
 
 async fn import_catalog(
     request: &FirmwareImportRequest,
-    catalog: &DellCatalog<'_>,
+    catalog: &DellFirmwareCatalog<'_>,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     match &request.selection {
@@ -199,7 +200,7 @@ async fn import_dell_package(
     request: &FirmwareImportRequest,
     source: &FirmwareImportSource,
     name: &str,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let mut catalogs = request.known_catalogs.clone();
@@ -222,7 +223,8 @@ async fn import_dell_package(
                 }
                 Err(_) => continue,
             };
-        let catalog = DellCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
+        let catalog =
+            DellFirmwareCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
         if catalog.import_file_if_listed(file, loaded)? {
             return Ok(());
         }
@@ -234,7 +236,7 @@ fn add_image(
     loaded: &mut FirmwareImportResult,
     name: String,
     mut fields: serde_json::Value,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
 ) -> Result<(), String> {
     if file.bytes == 0 {
         return Err(format!("{} is empty", file.name));
@@ -244,7 +246,7 @@ fn add_image(
     Ok(())
 }
 
-fn read_description_file(file: &FirmwareFileNameSizeHash) -> Result<Vec<u8>, String> {
+fn read_description_file(file: &FirmwareImageFileInfo) -> Result<Vec<u8>, String> {
     if file.bytes > DESCRIPTION_BYTES_MAX {
         return Err("a description has at most 1 MiB".to_owned());
     }
@@ -252,7 +254,7 @@ fn read_description_file(file: &FirmwareFileNameSizeHash) -> Result<Vec<u8>, Str
 }
 
 /// Derives a name from the file name for image `nth` of `count`, if the description gives none.
-fn default_image_name(file: &FirmwareFileNameSizeHash, nth: usize, count: usize) -> String {
+fn default_image_name(file: &FirmwareImageFileInfo, nth: usize, count: usize) -> String {
     let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
     let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
     if count == 1 { format!("{stem:.63}") } else { format!("{stem:.58}-{nth}") }
@@ -260,12 +262,12 @@ fn default_image_name(file: &FirmwareFileNameSizeHash, nth: usize, count: usize)
 
 /// The descriptions in a file, each with the name of its image.
 fn parse_description_file(
-    file: &FirmwareFileNameSizeHash,
-) -> Result<Vec<(String, PackagedImageDescription)>, String> {
+    file: &FirmwareImageFileInfo,
+) -> Result<Vec<(String, FirmwareManifestEntry)>, String> {
     let all = image_description_parser::parse_image_descriptions(&read_description_file(file)?)?;
     all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
     let count = all.len();
-    let named = |(nth, one): (usize, PackagedImageDescription)| {
+    let named = |(nth, one): (usize, FirmwareManifestEntry)| {
         (one.name.clone().unwrap_or_else(|| default_image_name(file, nth, count)), one)
     };
     Ok((1..).zip(all).map(named).collect())
@@ -274,10 +276,10 @@ fn parse_description_file(
 async fn import_from_json_description(
     source: &FirmwareImportSource,
     name: &str,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
-    for (image, PackagedImageDescription { file, fields, .. }) in parse_description_file(file)? {
+    for (image, FirmwareManifestEntry { file, fields, .. }) in parse_description_file(file)? {
         add_image(
             loaded,
             image,
@@ -289,14 +291,14 @@ async fn import_from_json_description(
 }
 
 fn import_archive(
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let entries = unpack_archive::unpack_package(file)?;
     // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
-        let add_one = |(image, PackagedImageDescription { file, fields, .. })| {
+        let add_one = |(image, FirmwareManifestEntry { file, fields, .. })| {
             let found =
                 entries.get(&format!("{}{}", split_path(name).0, file.trim_start_matches("./")));
             let found = found.ok_or_else(|| format!("the package lacks {file}"))?;

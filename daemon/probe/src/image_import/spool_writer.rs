@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 use std::io::{self, Read, Write};
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
 use tiebeam_devices::firmware::image_store_protocol::FILE_BYTES_MAX;
 use tiebeam_proto::canonical::hex;
 
@@ -12,19 +12,19 @@ const TEMP_FILE_NAME: &str = "spool";
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// A writer that stores a file while it counts and hashes the bytes.
-pub struct ImageSpoolWriter {
+pub struct FirmwareImageSpoolWriter {
     file: std::fs::File,
     hash: Sha256,
     bytes: u64,
     bytes_max: u64,
 }
 
-impl ImageSpoolWriter {
+impl FirmwareImageSpoolWriter {
     /// Creates an empty spool file.
-    pub fn new() -> io::Result<ImageSpoolWriter> {
+    pub fn new() -> io::Result<FirmwareImageSpoolWriter> {
         let disk = rustix::fs::statvfs(".")?;
         let bytes_max = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
-        Ok(ImageSpoolWriter {
+        Ok(FirmwareImageSpoolWriter {
             file: std::fs::File::create(TEMP_FILE_NAME)?,
             hash: Sha256::new(),
             bytes: 0,
@@ -36,23 +36,23 @@ impl ImageSpoolWriter {
     pub fn spool_from_reader(
         name: &str,
         reader: &mut impl Read,
-    ) -> io::Result<FirmwareFileNameSizeHash> {
-        let mut spool = ImageSpoolWriter::new()?;
+    ) -> io::Result<FirmwareImageFileInfo> {
+        let mut spool = FirmwareImageSpoolWriter::new()?;
         io::copy(reader, &mut spool)?;
         spool.finish(name)
     }
 
     /// Renames the file to its SHA-256, and returns its metadata.
-    pub fn finish(self, name: &str) -> io::Result<FirmwareFileNameSizeHash> {
+    pub fn finish(self, name: &str) -> io::Result<FirmwareImageFileInfo> {
         let sha256 = hex(&self.hash.finalize());
         std::fs::rename(TEMP_FILE_NAME, &sha256)?;
         let name =
             tiebeam_devices::check_result::sanitize_line(name.rsplit('/').next().unwrap_or(name));
-        Ok(FirmwareFileNameSizeHash { name, bytes: self.bytes, sha256 })
+        Ok(FirmwareImageFileInfo { name, bytes: self.bytes, sha256 })
     }
 }
 
-impl Write for ImageSpoolWriter {
+impl Write for FirmwareImageSpoolWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         if self.bytes > FILE_BYTES_MAX {

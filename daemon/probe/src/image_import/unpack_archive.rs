@@ -1,10 +1,10 @@
 //! Unpacks zip and rpm packages.
 
-use super::spool_writer::ImageSpoolWriter;
+use super::spool_writer::FirmwareImageSpoolWriter;
 use rustix::fs::FileType;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
-use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
 use tiebeam_devices::firmware::image_store_protocol::FILE_BYTES_MAX;
 
 /// The error message for a file that is not a package with a JSON image description.
@@ -17,7 +17,7 @@ const UNPACKED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
 const LEAD_BYTES: i64 = 96;
 
 /// Maps each file name in a package to the unpacked file, or to the reason why the file is refused.
-pub type UnpackedFirmwareFiles = BTreeMap<String, Result<FirmwareFileNameSizeHash, String>>;
+pub type UnpackedFirmwareFiles = BTreeMap<String, Result<FirmwareImageFileInfo, String>>;
 
 /// Rejects a name that escapes its directory.
 pub fn check_relative_path(name: &str) -> Result<(), String> {
@@ -28,7 +28,7 @@ pub fn check_relative_path(name: &str) -> Result<(), String> {
 }
 
 /// Extracts every file of a zip or rpm package into the working directory.
-pub fn unpack_package(package: &FirmwareFileNameSizeHash) -> Result<UnpackedFirmwareFiles, String> {
+pub fn unpack_package(package: &FirmwareImageFileInfo) -> Result<UnpackedFirmwareFiles, String> {
     let unreadable = |error: io::Error| format!("it cannot be unpacked: {error}");
     let mut reader = BufReader::new(std::fs::File::open(&package.sha256).map_err(unreadable)?);
     match reader.fill_buf().map_err(unreadable)? {
@@ -58,7 +58,7 @@ fn extract_archive_entry(
         name.replace('\\', "/").trim_start_matches("./"),
     );
     let entry = match check_relative_path(&name) {
-        Ok(()) if is_plain => Ok(ImageSpoolWriter::spool_from_reader(&name, reader)?),
+        Ok(()) if is_plain => Ok(FirmwareImageSpoolWriter::spool_from_reader(&name, reader)?),
         checked => checked.and(Err(format!("{name} is a link, or no plain file"))),
     };
     let duplicate = entries.insert(name, entry);

@@ -5,7 +5,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailureKind, DeviceCheckResult, DeviceHealthCheckReadFailure,
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
@@ -26,8 +26,7 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts =
-    Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceHealthCheckReadFailure>;
+pub type SshFacts = Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceCheckFailure>;
 
 /// The shell command whose output is the value of `check`.
 fn shell_command_for_check(

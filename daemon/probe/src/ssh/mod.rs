@@ -7,7 +7,7 @@ use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
@@ -77,7 +77,7 @@ const MESSAGES: [(&str, DeviceCheckFailureKind, &str); 12] = [
 struct TempKnownHostsFile(String);
 
 impl TempKnownHostsFile {
-    fn new(content: &str) -> Result<TempKnownHostsFile, DeviceHealthCheckReadFailure> {
+    fn new(content: &str) -> Result<TempKnownHostsFile, DeviceCheckFailure> {
         let file = TempKnownHostsFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
@@ -135,7 +135,7 @@ async fn invoke_ssh(
     target: &DeviceConnectionTarget,
     line: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let fresh =
         ProbeCacheAgeLimit { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
     ssh.args(
@@ -155,7 +155,7 @@ async fn invoke_ssh(
 
 /// Classifies a failed login. ssh's messages include the server's banner, which may contain
 /// anything, so they are only matched if ssh itself has failed.
-fn classify_login_failure(ended: &SubprocessOutput) -> DeviceHealthCheckReadFailure {
+fn classify_login_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let message = if printed.is_empty() { ended.last_error_line() } else { printed };
@@ -175,7 +175,7 @@ pub async fn run_script(
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceHealthCheckReadFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let config = target
         .ssh
         .as_ref()
@@ -212,9 +212,7 @@ pub async fn run_script(
 }
 
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
-pub async fn fetch_host_key(
-    target: &DeviceConnectionTarget,
-) -> Result<String, DeviceHealthCheckReadFailure> {
+pub async fn fetch_host_key(target: &DeviceConnectionTarget) -> Result<String, DeviceCheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = TempKnownHostsFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::new_command("ssh");

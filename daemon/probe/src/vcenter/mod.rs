@@ -3,9 +3,9 @@
 mod soap_session;
 
 use crate::action_deadline;
-use crate::action_stdout::{DeviceActionCompletedResult, print_progress};
+use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DeviceCredentials};
 use tiebeam_devices::vcenter::VcenterHost;
@@ -19,7 +19,7 @@ pub async fn query_hosts(
     target: &DeviceConnectionTarget,
     logins: &DeviceCredentials,
     name: Option<&str>,
-) -> Result<DeviceCheckReport, DeviceHealthCheckReadFailure> {
+) -> Result<DeviceCheckReport, DeviceCheckFailure> {
     let mut session = VcenterSession::log_in(target, logins, name.is_none()).await?;
     let hosts = match name {
         Some(name) => fetch_host_details(&mut session, name).await.map(|one| vec![one]),
@@ -72,7 +72,7 @@ async fn retrieve_properties(
     (start, list): ((&str, &str), &str),
     kind: &str,
     properties: &[&str],
-) -> Result<String, DeviceHealthCheckReadFailure> {
+) -> Result<String, DeviceCheckFailure> {
     let paths =
         String::from_iter(properties.iter().map(|path| format!("<pathSet>{path}</pathSet>")));
     let wanted = format!(
@@ -89,7 +89,7 @@ async fn retrieve_properties(
 /// Lists all hosts with their ids. vCenter destroys the container view when the session ends.
 async fn list_hosts(
     session: &mut VcenterSession,
-) -> Result<Vec<(String, VcenterHost)>, DeviceHealthCheckReadFailure> {
+) -> Result<Vec<(String, VcenterHost)>, DeviceCheckFailure> {
     let root =
         object_reference_xml("container", ("Folder", &session.service_object_id("rootFolder")));
     let manager = session.service_object_id("viewManager");
@@ -134,7 +134,7 @@ fn parse_host(object: SoapXmlFragment<'_>) -> (String, VcenterHost) {
 async fn fetch_host_details(
     session: &mut VcenterSession,
     name: &str,
-) -> Result<(String, VcenterHost), DeviceHealthCheckReadFailure> {
+) -> Result<(String, VcenterHost), DeviceCheckFailure> {
     let found = list_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
     let (id, mut host) = found.ok_or_else(|| {
         DeviceCheckFailureKind::Refused.into_failure(format!("vCenter has no host {name}"))

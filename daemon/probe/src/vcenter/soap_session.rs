@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::DeviceConnectionTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
@@ -73,7 +73,7 @@ pub struct VcenterSession {
     pub key: String,
 }
 
-fn connection_failure(error: impl std::fmt::Display) -> DeviceHealthCheckReadFailure {
+fn connection_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Silent.into_failure(format!("vCenter does not answer: {error}"))
 }
 
@@ -88,7 +88,7 @@ impl VcenterSession {
         target: &DeviceConnectionTarget,
         logins: &DeviceCredentials,
         trust_on_first_use: bool,
-    ) -> Result<VcenterSession, DeviceHealthCheckReadFailure> {
+    ) -> Result<VcenterSession, DeviceCheckFailure> {
         let endpoint = target.bmc.clone().unwrap_or_default();
         let login = credential_lookup::find_credential(logins, endpoint.credential.as_ref())?;
         let peer =
@@ -132,7 +132,7 @@ impl VcenterSession {
         method: &str,
         object: (&str, &str),
         arguments: &str,
-    ) -> Result<String, DeviceHealthCheckReadFailure> {
+    ) -> Result<String, DeviceCheckFailure> {
         let this = object_reference_xml("_this", object);
         let body = format!(
             "<Envelope xmlns=\"http://schemas.xmlsoap.org/soap/envelope/\"><Body>\

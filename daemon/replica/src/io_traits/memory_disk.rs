@@ -65,7 +65,7 @@ pub enum SimulatedCrashMode {
 
 /// Counts of disk calls, with which tests assert costs such as one write and one sync per batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct DiskCallCounts {
+pub struct MemDiskCallCounts {
     /// Calls of `write_at`.
     pub writes: u64,
     /// Calls of `sync`.
@@ -75,7 +75,7 @@ pub struct DiskCallCounts {
 }
 
 #[derive(Debug, Clone, Default)]
-struct MemFile {
+struct MemDiskFile {
     bytes: Vec<u8>,
     synced_len: usize,
     /// Length of the prefix that is unchanged since the last call of `find_in_changed_data`.
@@ -87,7 +87,7 @@ struct MemFile {
     lost: BTreeSet<usize>,
 }
 
-impl MemFile {
+impl MemDiskFile {
     fn save_sectors_for_undo(&mut self, from: usize, to: usize) {
         self.searched_len = self.searched_len.min(from);
         for sector in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
@@ -197,13 +197,13 @@ fn folder_of(path: &str) -> &str {
 
 #[derive(Debug, Clone, Default)]
 struct MemDiskState {
-    files: BTreeMap<u64, MemFile>,
+    files: BTreeMap<u64, MemDiskFile>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     unsynced_names: Vec<UnsyncedDirEntryChange>,
     handles: BTreeMap<u64, (u64, String)>,
     next_number: u64,
-    calls: DiskCallCounts,
+    calls: MemDiskCallCounts,
     armed_crash: Option<(String, u64)>,
     calls_left: Option<u64>,
     syncs_until_failure: Option<u64>,
@@ -314,7 +314,7 @@ impl MemDisk {
     }
 
     /// The numbers of disk calls so far.
-    pub fn call_counts(&self) -> DiskCallCounts {
+    pub fn call_counts(&self) -> MemDiskCallCounts {
         self.lock().calls
     }
 
@@ -361,7 +361,11 @@ impl MemDisk {
             Some(&inode) => inode,
             None => machine.create_file(path),
         };
-        let file = MemFile { bytes: bytes.to_vec(), synced_len: bytes.len(), ..MemFile::default() };
+        let file = MemDiskFile {
+            bytes: bytes.to_vec(),
+            synced_len: bytes.len(),
+            ..MemDiskFile::default()
+        };
         machine.files.insert(inode, file);
         machine.durable_names.insert(path.to_owned(), inode);
     }
@@ -385,7 +389,7 @@ impl MemDiskState {
 
     fn create_file(&mut self, path: &str) -> u64 {
         let inode = self.next_id();
-        self.files.insert(inode, MemFile::default());
+        self.files.insert(inode, MemDiskFile::default());
         self.names.insert(path.to_owned(), inode);
         self.unsynced_names.push(UnsyncedDirEntryChange::Set { path: path.to_owned(), inode });
         inode
@@ -411,7 +415,10 @@ impl MemDiskState {
         Ok(())
     }
 
-    fn file_by_handle(&mut self, file: OpenFileHandle) -> Result<(&mut MemFile, &str), DiskError> {
+    fn file_by_handle(
+        &mut self,
+        file: OpenFileHandle,
+    ) -> Result<(&mut MemDiskFile, &str), DiskError> {
         let closed = || DiskError::NotFound { path: format!("handle {}", file.0) };
         let (inode, path) = self.handles.get(&file.0).ok_or_else(closed)?;
         let body = self.files.get_mut(inode).ok_or_else(closed)?;

@@ -3,7 +3,7 @@
 //! Operators read these messages, so each gives a path, a position and the meaning.
 
 use crate::io_traits::DiskError;
-use crate::log_types::LogPosition;
+use crate::log_types::RaftLogPosition;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RaftLogCorruptionReason {
@@ -28,7 +28,7 @@ pub struct RaftLogCorruption {
     pub offset: u64,
     pub reason: RaftLogCorruptionReason,
     /// The position up to which the log is intact.
-    pub intact_to: LogPosition,
+    pub intact_to: RaftLogPosition,
 }
 
 impl std::fmt::Display for RaftLogCorruption {

@@ -4,15 +4,15 @@
 //! replaces the log from that index on, as when a new raft leader overwrites entries. The replaced
 //! entries are never erased on disk.
 
-use super::segment_format::{RaftLogRecordKind, RaftSegmentLink, decode_hard_state};
-use crate::log_types::{HardState, LogPosition, RaftLogEntry};
+use super::segment_format::{RaftLogRecordKind, RaftSegmentLinkRecord, decode_hard_state};
+use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition};
 use bytes::Bytes;
 
 /// The entries and hard state that are rebuilt from the records on disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RaftLogReplayState {
     /// Position before the first entry.
-    pub floor: LogPosition,
+    pub floor: RaftLogPosition,
     pub entries: Vec<RaftLogEntry>,
     pub hard_state: HardState,
     /// Whether the first record of any segment (its link record) has been replayed. The oldest
@@ -22,7 +22,7 @@ pub(crate) struct RaftLogReplayState {
 
 impl RaftLogReplayState {
     /// Position of the last entry.
-    pub(crate) fn last_position(&self) -> LogPosition {
+    pub(crate) fn last_position(&self) -> RaftLogPosition {
         self.entries.last().map_or(self.floor, RaftLogEntry::position)
     }
 
@@ -30,7 +30,7 @@ impl RaftLogReplayState {
     pub(crate) fn apply_record(
         &mut self,
         kind: RaftLogRecordKind,
-        position: LogPosition,
+        position: RaftLogPosition,
         payload: &[u8],
     ) -> bool {
         match kind {
@@ -42,7 +42,7 @@ impl RaftLogReplayState {
                 }
                 None => false,
             },
-            RaftLogRecordKind::Link => match RaftSegmentLink::decode(payload) {
+            RaftLogRecordKind::Link => match RaftSegmentLinkRecord::decode(payload) {
                 Some(link) => {
                     self.apply_segment_link(&link, position);
                     true
@@ -66,7 +66,7 @@ impl RaftLogReplayState {
         }
     }
 
-    fn apply_segment_link(&mut self, link: &RaftSegmentLink, position: LogPosition) {
+    fn apply_segment_link(&mut self, link: &RaftSegmentLinkRecord, position: RaftLogPosition) {
         self.hard_state = link.hard_state;
         if !self.started {
             self.floor = position;

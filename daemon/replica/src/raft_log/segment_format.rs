@@ -215,7 +215,7 @@ impl RaftLogRecordEncoder<'_> {
 /// Payload of a `RaftLogRecordKind::Link` record, which ties a segment to the end of the previous
 /// segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RaftSegmentLink {
+pub(crate) struct RaftSegmentLinkRecord {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
@@ -233,7 +233,7 @@ pub(crate) const LINK_BYTES: usize = 44;
 /// Bytes of a hard state's payload.
 pub(crate) const HARD_STATE_BYTES: usize = 24;
 
-impl RaftSegmentLink {
+impl RaftSegmentLinkRecord {
     pub(crate) fn encode(&self) -> [u8; LINK_BYTES] {
         let mut out = [0; LINK_BYTES];
         out[..8].copy_from_slice(&self.previous_end.to_le_bytes());
@@ -243,11 +243,11 @@ impl RaftSegmentLink {
         out
     }
 
-    pub(crate) fn decode(payload: &[u8]) -> Option<RaftSegmentLink> {
+    pub(crate) fn decode(payload: &[u8]) -> Option<RaftSegmentLinkRecord> {
         if payload.len() != LINK_BYTES {
             return None;
         }
-        Some(RaftSegmentLink {
+        Some(RaftSegmentLinkRecord {
             previous_end: read_u64(payload, 0),
             previous_chain: read_u32(payload, 8),
             nonce: read_u64(payload, 12),

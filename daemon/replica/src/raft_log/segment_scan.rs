@@ -9,11 +9,11 @@
 use super::replay::RaftLogReplayState;
 use super::segment_format::{
     FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RaftLogRecordHeader,
-    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
+    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLinkRecord,
 };
 use super::{RaftLogCorruption, RaftLogCorruptionReason, RaftLogFinding, RaftLogFindingKind};
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
-use crate::log_types::LogPosition;
+use crate::log_types::RaftLogPosition;
 
 /// Bytes read at once.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -40,7 +40,7 @@ pub(crate) struct ScannedRaftLogSegment {
 
 /// The result of scanning all segments.
 #[derive(Debug, Default)]
-pub(crate) struct RaftLogScan {
+pub(crate) struct RaftLogScanResult {
     pub replay: RaftLogReplayState,
     pub segments: Vec<ScannedRaftLogSegment>,
     pub spares: Vec<String>,
@@ -55,8 +55,11 @@ pub(crate) fn segment_path(folder: &str, sequence: u64) -> String {
 }
 
 /// Scans the segments in `folder` in order, and stops at the first corruption.
-pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<RaftLogScan, DiskError> {
-    let mut scan = RaftLogScan::default();
+pub(crate) fn scan_segments<D: Disk>(
+    disk: &mut D,
+    folder: &str,
+) -> Result<RaftLogScanResult, DiskError> {
+    let mut scan = RaftLogScanResult::default();
     let mut sequences = Vec::new();
     for name in disk.list_files(folder)? {
         if let Some(digits) = name.strip_prefix("seg-") {
@@ -79,7 +82,7 @@ pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<RaftL
     Ok(scan)
 }
 
-impl RaftLogScan {
+impl RaftLogScanResult {
     fn add_note(&mut self, path: &str, description: &str) {
         self.findings.push(RaftLogFinding {
             kind: RaftLogFindingKind::Note,
@@ -205,11 +208,11 @@ impl RaftLogScan {
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
             if kind == RaftLogRecordKind::Link
-                && let Err(damage) = self.check_segment_link(RaftSegmentLink::decode(payload))
+                && let Err(damage) = self.check_segment_link(RaftSegmentLinkRecord::decode(payload))
             {
                 return Ok(Err(damage));
             }
-            let position = LogPosition { index: header.index, term: header.term };
+            let position = RaftLogPosition { index: header.index, term: header.term };
             if !self.replay.apply_record(kind, position, payload) {
                 let reason = RaftLogCorruptionReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
@@ -227,7 +230,7 @@ impl RaftLogScan {
     /// Checks that `link` matches the end of the previously scanned segment.
     fn check_segment_link(
         &self,
-        link: Option<RaftSegmentLink>,
+        link: Option<RaftSegmentLinkRecord>,
     ) -> Result<(), (String, u64, RaftLogCorruptionReason)> {
         let Some(before) = self.segments.last() else { return Ok(()) };
         let fits = link.is_some_and(|link| {

@@ -79,9 +79,9 @@ fn a_batch_costs_one_write_one_sync_and_a_header_update() {
 fn all_synced_data_is_recovered() {
     let disk = MemDisk::new();
     let (mut log, empty) = open(&disk);
-    assert_eq!((empty.last_position(), empty.entries.len()), (LogPosition::default(), 0));
+    assert_eq!((empty.last_position(), empty.entries.len()), (RaftLogPosition::default(), 0));
     let hard_state = HardState { term: 3, vote: 65_537, commit: 9 };
-    let reset = Some(LogPosition { index: 7, term: 2 });
+    let reset = Some(RaftLogPosition { index: 7, term: 2 });
     let entries = vec![entry(8, 2, b"a"), entry(9, 3, b"")];
     let written = RaftLogWriteBatch {
         number: 1,
@@ -95,8 +95,11 @@ fn all_synced_data_is_recovered() {
     let (log, recovered) = open(&disk);
     assert_eq!(recovered.entries, written.entries);
     assert_eq!(recovered.hard_state, hard_state);
-    assert_eq!(recovered.floor, LogPosition { index: 7, term: 2 });
-    assert_eq!((log.last_position(), recovered.torn_bytes), (LogPosition { index: 9, term: 3 }, 0));
+    assert_eq!(recovered.floor, RaftLogPosition { index: 7, term: 2 });
+    assert_eq!(
+        (log.last_position(), recovered.torn_bytes),
+        (RaftLogPosition { index: 9, term: 3 }, 0)
+    );
     assert!(verify(&mut disk.clone(), "log").unwrap().is_empty());
 }
 
@@ -223,7 +226,7 @@ fn segments_are_recycled_and_their_old_records_never_come_back() {
     let path = log.current.path.clone();
     disk.crash_and_restart(SimulatedCrashMode::LoseAll);
     let (_, recovered) = open(&disk);
-    assert_eq!(recovered.last_position(), LogPosition { index: 400, term: 1 });
+    assert_eq!(recovered.last_position(), RaftLogPosition { index: 400, term: 1 });
     assert!(recovered.floor.index > 300 && recovered.floor.index <= 370);
     let content = disk.file_content(&path).unwrap();
     assert!(content[end as usize..].iter().any(|byte| *byte != 0), "leftovers lie there");
@@ -379,7 +382,7 @@ fn a_failed_directory_sync_does_not_block_later_compaction() {
 /// in flight when the node stopped.
 #[derive(Default, Clone)]
 struct Model {
-    floor: LogPosition,
+    floor: RaftLogPosition,
     entries: Vec<RaftLogEntry>,
     hard_state: HardState,
 }
@@ -413,7 +416,7 @@ fn random_batch(
     let mut next = model.last_index() + 1;
     if rng.one_in(40) {
         next += rng.random_below(5);
-        group.reset = Some(LogPosition { index: next - 1, term });
+        group.reset = Some(RaftLogPosition { index: next - 1, term });
     } else if rng.one_in(6) && model.last_index() > committed {
         next -= rng.random_below(model.last_index() - committed);
     }

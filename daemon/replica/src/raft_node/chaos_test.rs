@@ -16,7 +16,7 @@ const IDS: [u64; 3] = [1, 2, 3];
 /// Maximum number of messages in transit. Further ones are dropped, as by a full queue.
 const IN_TRANSIT_MAX: usize = 60;
 
-struct ChaosMember {
+struct RaftChaosTestNode {
     disk: MemDisk,
     node: RaftNode,
     log: RaftLogWriter<MemDisk>,
@@ -25,12 +25,12 @@ struct ChaosMember {
     batches: VecDeque<(RaftLogWriteBatch, Option<(SnapshotMeta, Bytes)>)>,
     committed: VecDeque<RaftLogEntry>,
     state: Vec<u64>,
-    applied: LogPosition,
+    applied: RaftLogPosition,
     snapshot_index: u64,
 }
 
 #[derive(Default)]
-struct ChaosOracle {
+struct RaftChaosTestOracle {
     entries: BTreeMap<u64, (u64, Bytes)>,
     leaders: BTreeMap<u64, u64>,
     acknowledged: u64,
@@ -40,12 +40,12 @@ struct ChaosOracle {
     installs: usize,
 }
 
-struct ChaosCluster {
+struct RaftChaosTestCluster {
     rng: SeededRng,
-    members: BTreeMap<u64, ChaosMember>,
+    members: BTreeMap<u64, RaftChaosTestNode>,
     in_transit: Vec<(u64, u64, Bytes)>,
     cut: BTreeSet<(u64, u64)>,
-    oracle: ChaosOracle,
+    oracle: RaftChaosTestOracle,
     last_ticket: u64,
 }
 
@@ -65,7 +65,7 @@ fn decode_state(body: &[u8]) -> Vec<u64> {
     body.chunks(8).map(|part| u64::from_le_bytes(part.try_into().unwrap())).collect()
 }
 
-fn recover_member(id: u64, disk: MemDisk, rng: &mut SeededRng) -> ChaosMember {
+fn recover_member(id: u64, disk: MemDisk, rng: &mut SeededRng) -> RaftChaosTestNode {
     let seed = Box::new(SeededRng::new(rng.next_u64()));
     let found = recover_data_folder(disk.clone(), log_settings(), seed).unwrap();
     let applied = found.start.snapshot.position;
@@ -78,7 +78,7 @@ fn recover_member(id: u64, disk: MemDisk, rng: &mut SeededRng) -> ChaosMember {
     };
     let mut node = RaftNode::new(settings, found.start).unwrap();
     node.receive_input(RaftNodeInput::SnapshotTaken { position: applied, membership, manifest });
-    ChaosMember {
+    RaftChaosTestNode {
         disk,
         node,
         log: found.log,
@@ -90,8 +90,8 @@ fn recover_member(id: u64, disk: MemDisk, rng: &mut SeededRng) -> ChaosMember {
     }
 }
 
-impl ChaosCluster {
-    fn new(seed: u64) -> ChaosCluster {
+impl RaftChaosTestCluster {
+    fn new(seed: u64) -> RaftChaosTestCluster {
         let mut rng = SeededRng::new(seed);
         let mut members = BTreeMap::new();
         for id in IDS {
@@ -104,12 +104,12 @@ impl ChaosCluster {
         }
         let in_transit = Vec::new();
         let cut = BTreeSet::new();
-        ChaosCluster {
+        RaftChaosTestCluster {
             rng,
             members,
             in_transit,
             cut,
-            oracle: ChaosOracle::default(),
+            oracle: RaftChaosTestOracle::default(),
             last_ticket: 1,
         }
     }
@@ -334,7 +334,7 @@ fn three_nodes_agree_whatever_happens_to_disks_and_network() {
     let mut installs = 0;
     let mut terms = 0;
     for seed in 0..24 {
-        let mut environment = ChaosCluster::new(seed);
+        let mut environment = RaftChaosTestCluster::new(seed);
         for _ in 0..8000 {
             environment.run_random_event();
         }

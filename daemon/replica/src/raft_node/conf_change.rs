@@ -1,7 +1,7 @@
 //! Membership changes. They are proposed one at a time, and take effect once the state machine has
 //! accepted them.
 
-use super::{RaftNode, RaftNodeOutput, RaftRefusalReason};
+use super::{RaftNode, RaftNodeOutput, RaftRequestRefusalReason};
 use crate::membership::{Membership, RaftMemberChange};
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -19,14 +19,14 @@ impl RaftNode {
         if self.is_leader()
             && (self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term())
         {
-            return self.refuse_request(ticket, RaftRefusalReason::TooBusy);
+            return self.refuse_request(ticket, RaftRequestRefusalReason::TooBusy);
         }
         let adds = matches!(change, RaftMemberChange::AddVoter(_));
         if !adds && change.member_id() == self.settings.raft_id && self.is_leader() {
-            return self.refuse_request(ticket, RaftRefusalReason::IsLeader);
+            return self.refuse_request(ticket, RaftRequestRefusalReason::IsLeader);
         }
         if let Err(error) = self.membership.with_change(change) {
-            return self.refuse_request(ticket, RaftRefusalReason::InvalidChange(error));
+            return self.refuse_request(ticket, RaftRequestRefusalReason::InvalidChange(error));
         }
         let raw = change.to_conf_change(context);
         let mut entry = eraftpb::Entry::default();

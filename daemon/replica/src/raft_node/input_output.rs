@@ -3,7 +3,7 @@
 //! The caller (driver) turns external events into [`RaftNodeInput`]s, and carries out the
 //! [`RaftNodeOutput`]s in order.
 
-use crate::log_types::{LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::log_types::{RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
 use crate::membership::{Membership, RaftMemberChange, RaftMemberChangeError};
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -63,7 +63,7 @@ pub enum RaftNodeInput {
     /// A snapshot is durable on this node. Raft sends it to members that are too far behind.
     SnapshotTaken {
         /// Position of the last entry that the snapshot covers.
-        position: LogPosition,
+        position: RaftLogPosition,
         /// The membership at that position.
         membership: Membership,
         /// The list of the snapshot's chunks. Raft's snapshot message carries only this list, and
@@ -123,13 +123,13 @@ pub enum RaftNodeOutput {
     Proposed {
         /// The caller's id of the proposal.
         ticket: u64,
-        position: LogPosition,
+        position: RaftLogPosition,
     },
     /// The request was rejected and will never take effect.
     Refused {
         /// The caller's id of the rejected request.
         ticket: u64,
-        reason: RaftRefusalReason,
+        reason: RaftRequestRefusalReason,
     },
     /// Apply these entries, in order, each once. All are durable on this node.
     Committed(Vec<RaftLogEntry>),
@@ -150,7 +150,7 @@ pub enum RaftNodeOutput {
     /// log.
     LogStalled(bool),
     /// Role, term or leader changed.
-    Role(RaftRoleTermAndLeader),
+    Role(RaftLeadershipState),
     /// Raft's membership changed.
     MembersChanged {
         /// Index of the entry or snapshot that changed the membership.
@@ -167,7 +167,7 @@ pub enum RaftNodeOutput {
         /// Number of the batch that replaces the log with the snapshot.
         group: u64,
         /// Position of the last entry that the snapshot covers.
-        position: LogPosition,
+        position: RaftLogPosition,
         /// The membership at that position.
         membership: Membership,
         /// The manifest from the leader's [`RaftNodeInput::SnapshotTaken`].
@@ -187,7 +187,7 @@ pub enum RaftNodeOutput {
 
 /// The reason for a refusal. Nothing was proposed, so the call may go to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RaftRefusalReason {
+pub enum RaftRequestRefusalReason {
     /// This node is not the leader.
     NotLeader {
         /// Raft id of the leader, if known.
@@ -239,7 +239,7 @@ pub enum Role {
 
 /// Role, term and leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RaftRoleTermAndLeader {
+pub struct RaftLeadershipState {
     /// This node's role.
     pub role: Role,
     /// The current term.
@@ -298,7 +298,7 @@ pub struct RaftNodeStatus {
     /// This node's raft id.
     pub id: u64,
     /// Role, term, leader.
-    pub role: RaftRoleTermAndLeader,
+    pub role: RaftLeadershipState,
     /// The members.
     pub membership: Membership,
     /// The highest index known to be committed.
@@ -308,9 +308,9 @@ pub struct RaftNodeStatus {
     /// The highest index that is durable in this node's log.
     pub persisted: u64,
     /// Position before the first entry in memory.
-    pub floor: LogPosition,
+    pub floor: RaftLogPosition,
     /// Position of the last log entry.
-    pub last: LogPosition,
+    pub last: RaftLogPosition,
     /// The peers; empty unless this node leads.
     pub peers: Vec<RaftPeerProgress>,
     /// The reason for the halt, if the node has halted.

@@ -3,7 +3,7 @@
 //! Entries are stored here before they are on disk, because raft reads them immediately. The node
 //! reports to raft separately which ones are persisted. Only [`super::RaftNode`] uses this.
 
-use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind};
+use crate::log_types::{HardState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition};
 use crate::membership::Membership;
 use bytes::Bytes;
 use raft::eraftpb;
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 /// metadata.
 #[derive(Debug)]
 pub(super) struct InMemoryRaftStorage {
-    floor: LogPosition,
+    floor: RaftLogPosition,
     entries: VecDeque<eraftpb::Entry>,
     hard_state: HardState,
     membership: Membership,
@@ -27,7 +27,7 @@ pub(super) struct InMemoryRaftStorage {
 
 impl InMemoryRaftStorage {
     pub(super) fn new(
-        floor: LogPosition,
+        floor: RaftLogPosition,
         entries: &[RaftLogEntry],
         hard_state: HardState,
         membership: Membership,
@@ -42,13 +42,13 @@ impl InMemoryRaftStorage {
         }
     }
 
-    pub(super) fn last_position(&self) -> LogPosition {
+    pub(super) fn last_position(&self) -> RaftLogPosition {
         self.entries
             .back()
-            .map_or(self.floor, |entry| LogPosition { index: entry.index, term: entry.term })
+            .map_or(self.floor, |entry| RaftLogPosition { index: entry.index, term: entry.term })
     }
 
-    pub(super) fn compacted_position(&self) -> LogPosition {
+    pub(super) fn compacted_position(&self) -> RaftLogPosition {
         self.floor
     }
 
@@ -67,13 +67,13 @@ impl InMemoryRaftStorage {
     pub(super) fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|entry| entry.index <= index) {
             if let Some(entry) = self.entries.pop_front() {
-                self.floor = LogPosition { index: entry.index, term: entry.term };
+                self.floor = RaftLogPosition { index: entry.index, term: entry.term };
             }
         }
     }
 
     /// Discards all entries in favour of a snapshot at `position`.
-    pub(super) fn reset_to_snapshot(&mut self, position: LogPosition) {
+    pub(super) fn reset_to_snapshot(&mut self, position: RaftLogPosition) {
         self.floor = position;
         self.entries.clear();
     }
@@ -81,7 +81,7 @@ impl InMemoryRaftStorage {
     /// Sets the snapshot that is sent to members that need compacted entries.
     pub(super) fn set_snapshot(
         &mut self,
-        position: LogPosition,
+        position: RaftLogPosition,
         membership: &Membership,
         manifest: Bytes,
     ) {
@@ -214,7 +214,7 @@ mod tests {
         };
         let entries: Vec<RaftLogEntry> = (6..=10).map(entry).collect();
         InMemoryRaftStorage::new(
-            LogPosition { index: 5, term: 1 },
+            RaftLogPosition { index: 5, term: 1 },
             &entries,
             HardState::default(),
             Membership::from_voters([1]),
@@ -244,11 +244,11 @@ mod tests {
         let mut entry = eraftpb::Entry::default();
         (entry.index, entry.term) = (9, 3);
         tail.append(vec![entry]);
-        assert_eq!(tail.last_position(), LogPosition { index: 9, term: 3 });
+        assert_eq!(tail.last_position(), RaftLogPosition { index: 9, term: 3 });
         tail.compact(100);
         assert_eq!(
             (tail.last_position(), tail.first_index()),
-            (LogPosition { index: 9, term: 3 }, Ok(10))
+            (RaftLogPosition { index: 9, term: 3 }, Ok(10))
         );
     }
 
@@ -258,11 +258,11 @@ mod tests {
         assert!(tail.snapshot(0, 7).is_err());
         assert_eq!(tail.take_snapshot_request(), Some((7, 5)));
         let strangers = Membership::from_voters([1]);
-        tail.set_snapshot(LogPosition { index: 7, term: 2 }, &strangers, Bytes::new());
+        tail.set_snapshot(RaftLogPosition { index: 7, term: 2 }, &strangers, Bytes::new());
         assert!(tail.snapshot(0, 7).is_err());
         assert_eq!(tail.take_snapshot_request(), Some((7, 8)), "one that knows the member");
         let members = Membership::from_voters([1, 7]);
-        tail.set_snapshot(LogPosition { index: 8, term: 2 }, &members, Bytes::new());
+        tail.set_snapshot(RaftLogPosition { index: 8, term: 2 }, &members, Bytes::new());
         assert_eq!(tail.snapshot(0, 7).unwrap().get_metadata().index, 8);
         assert!(tail.snapshot(9, 7).is_err());
     }

@@ -91,7 +91,7 @@ impl RaftNode {
         batch: &mut RaftLogWriteBatch,
     ) {
         let meta = snapshot.get_metadata();
-        let position = LogPosition { index: meta.index, term: meta.term };
+        let position = RaftLogPosition { index: meta.index, term: meta.term };
         self.membership = Membership::from_conf_state(meta.get_conf_state());
         self.raw.mut_store().reset_to_snapshot(position);
         self.installed_index = position.index;
@@ -126,7 +126,7 @@ impl RaftNode {
             StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
             StateRole::Leader => Role::Leader,
         };
-        let report = RaftRoleTermAndLeader { role, term: raft.term, leader: self.leader() };
+        let report = RaftLeadershipState { role, term: raft.term, leader: self.leader() };
         if report != self.role {
             if report.leader != self.role.leader {
                 self.reads.requeue_in_flight_reads();

@@ -73,7 +73,7 @@ impl RaftTestNetwork {
         match output {
             RaftNodeOutput::Persist(group) => {
                 queue.push_back((id, RaftNodeInput::Persisted { group: group.number }));
-                if let Some(LogPosition { index, .. }) = group.reset {
+                if let Some(RaftLogPosition { index, .. }) = group.reset {
                     queue.push_back((id, RaftNodeInput::Applied { index }));
                 }
             }

@@ -112,7 +112,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
         };
         let begun = RaftNodeStartState {
             snapshot: SnapshotMeta {
-                position: LogPosition { index: 3, term: 1 },
+                position: RaftLogPosition { index: 3, term: 1 },
                 ..initial_snapshot_meta(1)
             },
             entries: (2..=5).map(entry).collect(),
@@ -130,10 +130,10 @@ fn a_log_that_does_not_fit_its_snapshot_is_refused() {
     for (snapshot, floor) in [(1, 4), (9, 1)] {
         let begun = RaftNodeStartState {
             snapshot: SnapshotMeta {
-                position: LogPosition { index: snapshot, term: 1 },
+                position: RaftLogPosition { index: snapshot, term: 1 },
                 ..initial_snapshot_meta(1)
             },
-            floor: LogPosition { index: floor, term: 1 },
+            floor: RaftLogPosition { index: floor, term: 1 },
             ..initial_state(Membership::from_voters([1]))
         };
         let refused = RaftNode::new(test_node_settings(1), begun);
@@ -149,13 +149,13 @@ fn invalid_proposals_are_refused_with_a_reason() {
         [RaftNodeOutput::Refused { ticket: 5, reason }, ..] => *reason,
         other => panic!("{other:?}"),
     };
-    assert_eq!(refusal(node.step(propose(5, ""))), RaftRefusalReason::InvalidPayload);
+    assert_eq!(refusal(node.step(propose(5, ""))), RaftRequestRefusalReason::InvalidPayload);
     let remove = RaftNodeInput::ProposeConf {
         ticket: 5,
         change: RaftMemberChange::Remove(1),
         context: Bytes::new(),
     };
-    assert_eq!(refusal(node.step(remove)), RaftRefusalReason::IsLeader);
+    assert_eq!(refusal(node.step(remove)), RaftRequestRefusalReason::IsLeader);
     let add = |member| RaftNodeInput::ProposeConf {
         ticket: 5,
         change: RaftMemberChange::AddLearner(member),
@@ -163,12 +163,16 @@ fn invalid_proposals_are_refused_with_a_reason() {
     };
     let outputs = node.step(add(2));
     assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::Proposed { ticket: 5, .. })));
-    assert_eq!(refusal(node.step(add(3))), RaftRefusalReason::TooBusy, "one change at a time");
+    assert_eq!(
+        refusal(node.step(add(3))),
+        RaftRequestRefusalReason::TooBusy,
+        "one change at a time"
+    );
     let mut follower =
         RaftNode::new(test_node_settings(1), initial_state(Membership::from_voters([1, 2, 3])))
             .unwrap();
     let reason = refusal(follower.step(propose(5, "x")));
-    assert_eq!(reason, RaftRefusalReason::NotLeader { leader: None });
+    assert_eq!(reason, RaftRequestRefusalReason::NotLeader { leader: None });
 }
 
 #[test]
@@ -186,7 +190,10 @@ fn proposals_are_refused_while_uncommitted_bytes_exceed_the_limit() {
     node.receive_input(call(2));
     let outputs = run_until_idle(&mut node);
     let busy = |one: &RaftNodeOutput| {
-        matches!(one, RaftNodeOutput::Refused { ticket: 2, reason: RaftRefusalReason::TooBusy })
+        matches!(
+            one,
+            RaftNodeOutput::Refused { ticket: 2, reason: RaftRequestRefusalReason::TooBusy }
+        )
     };
     assert!(outputs.iter().any(busy));
     let outputs = node.step(call(3));
@@ -232,7 +239,8 @@ fn a_failed_write_halts_the_node_permanently() {
     );
     assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::ReadFailed { ticket: 3 })));
     let outputs = node.step(propose(2, "later"));
-    let [RaftNodeOutput::Refused { ticket: 2, reason: RaftRefusalReason::Halted }] = outputs[..]
+    let [RaftNodeOutput::Refused { ticket: 2, reason: RaftRequestRefusalReason::Halted }] =
+        outputs[..]
     else {
         panic!("{outputs:?}")
     };
@@ -464,7 +472,7 @@ fn a_snapshot_may_be_applied_before_it_is_persisted() {
         _ => None,
     });
     let group = group.expect("the log begins anew");
-    assert_eq!(group.reset, Some(LogPosition { index: 50, term: 2 }));
+    assert_eq!(group.reset, Some(RaftLogPosition { index: 50, term: 2 }));
     // `State` installs the snapshot immediately, while the log writer still waits for the disk.
     node.step(RaftNodeInput::Applied { index: 50 });
     assert_eq!(node.status().applied, 1);

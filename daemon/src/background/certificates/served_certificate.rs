@@ -6,7 +6,7 @@
 use crate::engine::Engine;
 use crate::local::ca;
 use crate::local::cert_parsing::{self, CertError, CertSummary, TrustAnchorPolicy};
-use crate::local::keys::{NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::secret_wrapper::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -15,7 +15,9 @@ use std::sync::Arc;
 use tiebeam_core::config_path::path;
 use tiebeam_core::{State, config_tree, general_settings};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{CertificateCheckRequest, ValidatedTlsCertificateChain};
+use tiebeam_jobs::environment_traits::{
+    ServerCertificateValidationRequest, ValidatedTlsCertificateChain,
+};
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 
@@ -29,7 +31,7 @@ pub enum ClientListenerTlsLoadError {
     Read(#[source] ca::CaError),
     /// The stored private key cannot be opened with this node's keys.
     #[error("the private key of the certificate in ssl cannot be opened")]
-    Open(#[source] crate::local::keys::NodeKeyFilesError),
+    Open(#[source] crate::local::keys::KeyManagementError),
     /// The TLS library rejects the certificates.
     #[error("the certificates cannot be served")]
     Serve(#[source] tiebeamd_front::tls_config::ServerTlsConfigError),
@@ -78,7 +80,7 @@ pub fn select_certificate(
     {
         // A node that was offline during a key rotation must still start, or it could never fetch
         // the new key.
-        Some(Err(ClientListenerTlsLoadError::Open(NodeKeyFilesError::UnknownKey(number)))) => {
+        Some(Err(ClientListenerTlsLoadError::Open(KeyManagementError::UnknownKey(number)))) => {
             let shown = "the node's own certificate is shown";
             tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
             None
@@ -241,7 +243,7 @@ const FOREIGN_CA_WARNING: &str = "\
 /// The certificate is invalid. The message names the offending parameter.
 pub fn validate_certificate(
     engine: &Engine,
-    offer: &CertificateCheckRequest,
+    offer: &ServerCertificateValidationRequest,
 ) -> Result<ValidatedTlsCertificateChain, JobError> {
     let key = Secret::new(offer.key.clone());
     let now = crate::local::wall_clock::wall_now();

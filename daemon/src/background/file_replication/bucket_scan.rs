@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
-use tiebeamd_store::bucket_folder::BucketCopyDirectory;
+use tiebeamd_store::bucket_mirror_directory::LocalBucketMirrorDirectory;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause between scans grows by this much per file, so that scanning many files does not keep
@@ -31,7 +31,7 @@ fn queue_mismatched_files(
     }
 }
 
-fn queue_orphaned_copies(engine: &Engine, state: &State, folder: &BucketCopyDirectory) {
+fn queue_orphaned_copies(engine: &Engine, state: &State, folder: &LocalBucketMirrorDirectory) {
     for (bucket, _) in bucket_files::configured_buckets(&state.config) {
         folder.for_each_copy(&bucket, &mut |path| {
             if !state.files.contains_key(path) {

@@ -18,7 +18,7 @@ use tiebeam_core::State;
 use tiebeam_core::bucket_files::{
     self, FileDigestAndSize, PLUGIN_BUCKET, ReplicatedBucketFileMetadata, SECTION,
 };
-use tiebeamd_store::bucket_folder::BucketCopyDirectory;
+use tiebeamd_store::bucket_mirror_directory::LocalBucketMirrorDirectory;
 
 const CONCURRENT_PATHS_MAX: usize = 4;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,8 +27,8 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// in `files.folder`. A slow task therefore cannot undo a change that was made for a newer state.
 static FOLDER_LOCK: Mutex<()> = Mutex::new(());
 
-pub fn bucket_folder(engine: &Engine) -> Option<BucketCopyDirectory> {
-    engine.settings.load().files.folder.as_deref().map(BucketCopyDirectory::in_files_folder)
+pub fn bucket_folder(engine: &Engine) -> Option<LocalBucketMirrorDirectory> {
+    engine.settings.load().files.folder.as_deref().map(LocalBucketMirrorDirectory::in_files_folder)
 }
 
 /// Whether the bucket file at `path` should have a copy in `files.folder`. Only plug-in archives
@@ -54,7 +54,7 @@ pub(super) async fn wait_until_caught_up(engine: &Engine) -> bool {
 fn remove_outdated_copies(
     engine: &Engine,
     state: &State,
-    folder: &BucketCopyDirectory,
+    folder: &LocalBucketMirrorDirectory,
     bucket: &str,
 ) -> io::Result<()> {
     let mut result = Ok(());
@@ -97,7 +97,7 @@ fn expected_digest_and_size(engine: &Engine, path: &str) -> Option<FileDigestAnd
 
 fn write_bucket_directory_copy(
     engine: &Engine,
-    folder: &BucketCopyDirectory,
+    folder: &LocalBucketMirrorDirectory,
     path: &str,
     content: FileDigestAndSize,
 ) -> io::Result<()> {
@@ -128,7 +128,7 @@ fn write_bucket_directory_copy(
     Ok(())
 }
 
-fn remove_copy(engine: &Engine, folder: &BucketCopyDirectory, path: &str) -> io::Result<()> {
+fn remove_copy(engine: &Engine, folder: &LocalBucketMirrorDirectory, path: &str) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
     let is_ours = folder.has_bucket(bucket_files::bucket_of(path));
     match expected_digest_and_size(engine, path) {

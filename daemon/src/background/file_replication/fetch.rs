@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_proto::report;
-use tiebeamd_store::keyed_limiter::KeyedPermit;
+use tiebeamd_store::keyed_concurrency_limiter::KeyedLimiterGuard;
 use tokio::sync::Semaphore;
 
 const LARGE_FILE_BYTES: u64 = 4 << 20;
@@ -78,8 +78,8 @@ pub async fn has_all_files(engine: &Engine) -> bool {
 async fn verify_local_file(
     engine: &Engine,
     content: FileDigestAndSize,
-    permit: KeyedPermit,
-) -> io::Result<(bool, KeyedPermit)> {
+    permit: KeyedLimiterGuard,
+) -> io::Result<(bool, KeyedLimiterGuard)> {
     let digest = content.sha256.to_string();
     let name = digest.clone();
     let is_large = content.bytes > LARGE_FILE_BYTES;

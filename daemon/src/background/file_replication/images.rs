@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::file_digest::FileDigest;
-use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, images_from_config};
+use tiebeam_devices::firmware::image::{FirmwareImageFileInfo, images_from_config};
 use tiebeam_proto::canonical::hex;
 use tiebeamd_store::file_store::FirmwareStagingDir;
 
@@ -25,7 +25,7 @@ pub async fn new_staging_dir(engine: &Engine) -> io::Result<FirmwareStagingDir> 
 /// necessary.
 pub async fn fetch_image_if_missing(
     engine: &Engine,
-    file: &FirmwareFileNameSizeHash,
+    file: &FirmwareImageFileInfo,
 ) -> io::Result<()> {
     let sha256 = FileDigest::parse(&file.sha256).ok_or(io::ErrorKind::InvalidInput)?;
     let keeps_images = engine.settings.load().images.listen.is_some()

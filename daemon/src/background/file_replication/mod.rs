@@ -10,12 +10,12 @@ pub mod upload_replication;
 
 use crate::engine::Engine;
 use std::io;
-use tiebeamd_store::file_store::FirmwareAndBucketFileStore;
+use tiebeamd_store::file_store::ContentAddressedFileStore;
 
 /// Runs `work` with the file store on a blocking thread.
 pub async fn with_file_store<T: Send + 'static>(
     engine: &Engine,
-    work: impl FnOnce(&FirmwareAndBucketFileStore) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&ContentAddressedFileStore) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let file_store = engine.file_store.clone();
     tokio::task::spawn_blocking(move || work(&file_store)).await?

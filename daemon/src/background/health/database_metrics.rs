@@ -5,7 +5,7 @@ use super::labelled_gauges::LabelledGauges;
 use crate::engine::Engine;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::{self, ResolvedDatabase};
-use tiebeam_databases::database_health::{DatabaseRunState, DatabaseWithInstanceStatuses};
+use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 /// A gauge's name and help text, and its value if it is known.
 type GaugeSample = (&'static str, &'static str, Option<u64>);
@@ -59,7 +59,7 @@ fn local_instance_gauges(engine: &Engine, database: &ResolvedDatabase) -> [Gauge
     ]
 }
 
-fn database_health_gauges(health: &DatabaseWithInstanceStatuses) -> [GaugeSample; 5] {
+fn database_health_gauges(health: &DatabaseHealthView) -> [GaugeSample; 5] {
     let config = &health.database.config;
     let has_standbys = config.active.len() + config.vacancies > 1;
     let wants_failover = config.running && has_standbys && health.database.is_synchronous();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{self, directories_lock_path};
-use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 

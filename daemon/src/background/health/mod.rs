@@ -1,18 +1,18 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
-mod address_mismatch;
 mod bucket_file_problems;
 mod database_metrics;
 pub mod database_problems;
 mod device_and_feed_metrics;
 mod labelled_gauges;
+mod node_address_mismatch;
 pub mod prometheus_metrics;
 pub mod support_archive;
 mod token_and_template_problems;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
-use crate::state::metrics::CompactionAwaitingHistoryMetrics;
+use crate::state::metrics::BlockedLogCompactionMetrics;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -221,7 +221,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let state = engine.applied.state();
     let node = engine.identity.node_id;
     let settings = engine.settings.load();
-    address_mismatch::address_mismatch_problems(&state, node, &settings)
+    node_address_mismatch::address_mismatch_problems(&state, node, &settings)
         .into_iter()
         .for_each(|text| add("address", text));
     database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
@@ -273,7 +273,7 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
 }
 
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
-fn compaction_problem(held_back: &CompactionAwaitingHistoryMetrics) -> Option<String> {
+fn compaction_problem(held_back: &BlockedLogCompactionMetrics) -> Option<String> {
     let waited = held_back.blocked_duration().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
     let entries = held_back.blocked_entries();
     let seconds = waited.as_secs();

@@ -5,7 +5,7 @@
 //! the old one stopped. One loop checks everything after each relevant change. Slow work is a
 //! `MembershipLoopBackgroundTask`, and runs in its own tokio task.
 
-use super::key_rotation;
+use super::cluster_key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
 use crate::cluster::master_succession::{
     affinity_allows_leading, is_caught_up_with_full_history, is_eligible_leader, is_only_voter,
@@ -29,7 +29,7 @@ use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
-use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevel};
+use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevelProposal};
 use tiebeam_core::replicated_state::{FEATURE_LEVEL, Member};
 use tokio::task::JoinHandle;
 
@@ -160,16 +160,16 @@ const TASKS: [MembershipLoopBackgroundTask; 5] = [
         run: |engine| Box::pin(propose_next_membership_change(engine)),
     },
     MembershipLoopBackgroundTask {
-        is_due: key_rotation::lacks_newest_key,
-        run: |engine| Box::pin(key_rotation::fetch_newest_key(engine)),
+        is_due: cluster_key_rotation::lacks_newest_key,
+        run: |engine| Box::pin(cluster_key_rotation::fetch_newest_key(engine)),
     },
     MembershipLoopBackgroundTask {
-        is_due: key_rotation::lacks_earlier_key,
-        run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
+        is_due: cluster_key_rotation::lacks_earlier_key,
+        run: |engine| Box::pin(cluster_key_rotation::fetch_earlier_key(engine)),
     },
     MembershipLoopBackgroundTask {
-        is_due: key_rotation::is_master_with_pending_rotation,
-        run: |engine| Box::pin(key_rotation::advance_key_rotation(engine)),
+        is_due: cluster_key_rotation::is_master_with_pending_rotation,
+        run: |engine| Box::pin(cluster_key_rotation::advance_key_rotation(engine)),
     },
 ];
 
@@ -224,7 +224,7 @@ impl MembershipReconciler {
     fn reconcile(&mut self) {
         let engine = &*self.engine;
         let state = engine.applied.state();
-        key_rotation::activate_cluster_key_if_due(engine, &state.shared_key);
+        cluster_key_rotation::activate_cluster_key_if_due(engine, &state.shared_key);
         engine.cluster.set_cluster_key_number(u64::from(
             engine.keys.key_number_if_present(&state.shared_key),
         ));
@@ -433,7 +433,7 @@ async fn propose_membership_step(engine: &Engine, step: AutomaticMemberStatusCha
 
 /// Raises the cluster to a feature level that every member supports.
 async fn raise_feature_level(engine: &Engine, level: u32) {
-    match engine.proposer.propose(Body::Raise(RaiseFeatureLevel { level })).await {
+    match engine.proposer.propose(Body::Raise(RaiseFeatureLevelProposal { level })).await {
         Ok(_) => tracing::info!(level, "every node supports it: the feature level is raised"),
         Err(error) => tracing::debug!(level, %error, "to be tried again"),
     }

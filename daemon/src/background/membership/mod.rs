@@ -4,8 +4,8 @@
 //! leader offered, fetch the history records that the snapshot skipped, rotate the cluster key, and
 //! move leadership to the preferred voter.
 
+pub mod cluster_key_rotation;
 pub mod history_backfill;
-pub mod key_rotation;
 pub mod leader_affinity;
 pub mod membership_loop;
 pub mod snapshot_install;

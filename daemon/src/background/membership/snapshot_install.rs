@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, CHUNK_BYTES};
-use tiebeamd_store::incoming_file::IncomingFile;
+use tiebeamd_store::incoming_file::HashingTempFile;
 use tokio_util::sync::CancellationToken;
 
 /// Pause after a fetch that failed.
@@ -39,11 +39,16 @@ const PARTIAL_PREFIX: &str = "fetched-";
 
 /// The snapshot that no member has been able to supply, and the time of the first failure.
 #[derive(Default)]
-struct UnavailableSnapshotTimer(Option<(LogPosition, Instant)>);
+struct UnavailableSnapshotTimer(Option<(RaftLogPosition, Instant)>);
 
 impl UnavailableSnapshotTimer {
     /// Records that no member supplied a piece. Returns whether the download should be abandoned.
-    fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
+    fn record_failure(
+        &mut self,
+        position: RaftLogPosition,
+        now: Instant,
+        timeout: Duration,
+    ) -> bool {
         let same = self.0.filter(|(other, _)| *other == position);
         let (_, since) = *self.0.insert(same.unwrap_or((position, now)));
         now.saturating_duration_since(since) > timeout * GIVE_UP_TIMEOUTS
@@ -154,9 +159,9 @@ fn remove_stale_downloads(folder: &Path) {
 async fn download_snapshot(
     cluster: &Arc<ClusterHandle>,
     data: &Path,
-    position: LogPosition,
+    position: RaftLogPosition,
     stall: &mut UnavailableSnapshotTimer,
-    partial: &mut Option<IncomingFile>,
+    partial: &mut Option<HashingTempFile>,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
     let path = data.join(&name);
@@ -165,7 +170,7 @@ async fn download_snapshot(
         Some(file) => file,
         None => {
             remove_stale_downloads(&data.join(SNAPSHOT_FOLDER));
-            IncomingFile::create(path.clone()).map_err(write_failed)?
+            HashingTempFile::create(path.clone()).map_err(write_failed)?
         }
     };
     let wanted = PeerDownloadRequest {
@@ -204,7 +209,7 @@ async fn download_snapshot(
 fn verify_and_install(
     data: &Path,
     name: &str,
-    position: LogPosition,
+    position: RaftLogPosition,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let mut disk = FilesystemRaftDisk::new(data);
     let read = snapshot::read_and_verify(&mut disk, name);
@@ -234,7 +239,7 @@ mod tests {
         let begin = Instant::now();
         let timeout = Duration::from_secs(1);
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let position = LogPosition { index: 7, term: 1 };
+        let position = RaftLogPosition { index: 7, term: 1 };
         let mut stall = UnavailableSnapshotTimer::default();
         assert!(
             !stall.record_failure(position, at(5), timeout)
@@ -242,7 +247,7 @@ mod tests {
         );
         assert!(stall.record_failure(position, at(26), timeout));
         // A new leader offers another one.
-        let next = LogPosition { index: 9, term: 2 };
+        let next = RaftLogPosition { index: 9, term: 2 };
         assert!(
             !stall.record_failure(next, at(27), timeout)
                 && !stall.record_failure(next, at(47), timeout)

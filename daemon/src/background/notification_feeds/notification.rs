@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
-use tiebeam_jobs::job_subject::{JobAffectedResources, is_firmware_plan};
+use tiebeam_jobs::job_affected_resources::{JobAffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 

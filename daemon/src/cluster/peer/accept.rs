@@ -8,13 +8,13 @@ use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
 use super::connection_state::PeerLink;
 use super::io_thread::RuntimeMovableTcpStream;
 use super::wire_format::{self, PeerConnectionPreamble, PeerConnectionPurpose, PeerPreambleError};
-use super::{PeersInner, dial, frame_stream, request_transport};
+use super::{PeerConnectionManagerState, dial, frame_stream, request_transport};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::report;
-use tiebeamd_front::connection_limits::{ApiConnectionLimiter, HandshakePermit};
-use tiebeamd_front::tls_handshake::PeerAcceptor;
+use tiebeamd_front::connection_limits::{ApiConnectionLimiter, TlsHandshakeSlot};
+use tiebeamd_front::tls_handshake::PeerConnectionHandler;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
@@ -50,7 +50,7 @@ enum PeerAcceptError {
 
 /// Accepts this node's incoming peer connections.
 pub struct PeerConnectionAcceptor {
-    shared: Arc<PeersInner>,
+    shared: Arc<PeerConnectionManagerState>,
     admission: Arc<ApiConnectionLimiter>,
 }
 
@@ -61,13 +61,13 @@ impl std::fmt::Debug for PeerConnectionAcceptor {
 }
 
 /// An incoming connection that has completed the handshake and the greeting.
-struct AcceptedPeer {
+struct AcceptedPeerConnection {
     stream: TlsStream<RuntimeMovableTcpStream>,
     link: Arc<PeerLink>,
     purpose: PeerConnectionPurpose,
 }
 
-impl PeerAcceptor for PeerConnectionAcceptor {
+impl PeerConnectionHandler for PeerConnectionAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
         // Refuse the connection if too many handshakes are running, because a queue of waiting
         // sockets would be unbounded. A refused member soon dials again.
@@ -86,14 +86,14 @@ impl PeerAcceptor for PeerConnectionAcceptor {
 }
 
 impl PeerConnectionAcceptor {
-    pub(super) fn new(shared: Arc<PeersInner>) -> PeerConnectionAcceptor {
+    pub(super) fn new(shared: Arc<PeerConnectionManagerState>) -> PeerConnectionAcceptor {
         PeerConnectionAcceptor { shared, admission: ApiConnectionLimiter::new() }
     }
 }
 
 async fn handle_connection(
-    shared: Arc<PeersInner>,
-    permit: HandshakePermit,
+    shared: Arc<PeerConnectionManagerState>,
+    permit: TlsHandshakeSlot,
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
 ) {
@@ -106,14 +106,14 @@ async fn handle_connection(
     }
 }
 
-fn log_refusal(shared: &PeersInner, address: SocketAddr, error: &PeerAcceptError) {
+fn log_refusal(shared: &PeerConnectionManagerState, address: SocketAddr, error: &PeerAcceptError) {
     shared.log_refused_connection(address.ip(), &report::chain(error));
 }
 
 async fn accept_handshake(
-    shared: &Arc<PeersInner>,
+    shared: &Arc<PeerConnectionManagerState>,
     hello: StartHandshake<TcpStream>,
-) -> Result<AcceptedPeer, PeerAcceptError> {
+) -> Result<AcceptedPeerConnection, PeerAcceptError> {
     let material = shared.tls.current_material();
     let verifier = PeerCertVerifier::new(shared, material.clone(), None);
     let config = material.server_config(verifier.clone()).map_err(PeerAcceptError::Config)?;
@@ -144,12 +144,15 @@ async fn accept_handshake(
     stream.flush().await.map_err(PeerAcceptError::Greet)?;
     link.set_wire_format(theirs.format);
     link.record_contact();
-    Ok(AcceptedPeer { stream, link, purpose: theirs.purpose })
+    Ok(AcceptedPeerConnection { stream, link, purpose: theirs.purpose })
 }
 
 /// Serves an accepted connection until it ends or its connection slot is revoked.
-async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
-    let AcceptedPeer { mut stream, link, purpose } = entered;
+async fn serve_peer_connection(
+    shared: Arc<PeerConnectionManagerState>,
+    entered: AcceptedPeerConnection,
+) {
+    let AcceptedPeerConnection { mut stream, link, purpose } = entered;
     let slot = link.acquire_connection_slot(purpose);
     match purpose {
         PeerConnectionPurpose::Stream => {
@@ -183,7 +186,7 @@ async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
 }
 
 async fn receive_frames(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     mut stream: TlsStream<RuntimeMovableTcpStream>,
 ) -> std::io::Error {

@@ -8,7 +8,7 @@
 
 use super::connection_state::is_same_key_hash;
 use super::tls::PeerTlsMaterial;
-use super::{PeerMembershipSource, PeersInner};
+use super::{PeerConnectionManagerState, PeerMembershipSource};
 use crate::local::cert_parsing::{CertError, CertSubjectIdentity, CertSummary};
 use crate::local::node_cert_handshake_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -81,7 +81,7 @@ impl PeerCertVerifier {
     /// Creates a verifier that accepts only the member with the raft id `wanted`, or any member if
     /// `wanted` is `None`.
     pub fn new(
-        shared: &PeersInner,
+        shared: &PeerConnectionManagerState,
         material: Arc<PeerTlsMaterial>,
         wanted: Option<u64>,
     ) -> Arc<PeerCertVerifier> {

@@ -8,7 +8,7 @@ use super::dns_resolver::PeerDnsResolver;
 use super::outbox::PeerFrameOutbox;
 use super::request_transport::PeerRequestConnection;
 use super::wire_format::PeerConnectionPurpose;
-use super::{PeerAddressAndKey, PeerId};
+use super::{PeerDialTarget, PeerId};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -71,7 +71,7 @@ pub fn is_same_key_hash(one: &str, other: &str) -> bool {
 
 impl PeerLink {
     /// Creates a link that is not connected yet.
-    pub fn new(member: &PeerAddressAndKey, stop: &CancellationToken) -> PeerLink {
+    pub fn new(member: &PeerDialTarget, stop: &CancellationToken) -> PeerLink {
         PeerLink {
             id: PeerId::from_raft_id(member.raft_id),
             outbox: PeerFrameOutbox::default(),
@@ -94,7 +94,7 @@ impl PeerLink {
     }
 
     /// Whether this link has the raft id and key hash of `member`.
-    pub fn matches_member(&self, member: &PeerAddressAndKey) -> bool {
+    pub fn matches_member(&self, member: &PeerDialTarget) -> bool {
         self.id.raft_id == member.raft_id && is_same_key_hash(&self.key_hash, &member.key_hash)
     }
 
@@ -217,20 +217,19 @@ mod tests {
     use super::*;
 
     fn link() -> PeerLink {
-        let member = PeerAddressAndKey {
+        let member = PeerDialTarget {
             raft_id: 12 << 16 | 3,
             key_hash: "sha256:AB".to_owned(),
             address: "a:1".to_owned(),
         };
         let link = PeerLink::new(&member, &CancellationToken::new());
         assert!(
-            link.matches_member(&PeerAddressAndKey { key_hash: "ab".to_owned(), ..member.clone() })
+            link.matches_member(&PeerDialTarget { key_hash: "ab".to_owned(), ..member.clone() })
         );
         assert!(
-            !link
-                .matches_member(&PeerAddressAndKey { key_hash: "ac".to_owned(), ..member.clone() })
+            !link.matches_member(&PeerDialTarget { key_hash: "ac".to_owned(), ..member.clone() })
         );
-        assert!(!link.matches_member(&PeerAddressAndKey { raft_id: 12 << 16 | 4, ..member }));
+        assert!(!link.matches_member(&PeerDialTarget { raft_id: 12 << 16 | 4, ..member }));
         link
     }
 

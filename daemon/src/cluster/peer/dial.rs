@@ -4,7 +4,7 @@
 //! addresses that worked most recently. Frame streams and HTTP/2 requests each dial and own their
 //! connections.
 
-use super::PeersInner;
+use super::PeerConnectionManagerState;
 use super::cert_verifier::PeerCertVerifier;
 use super::connection_state::PeerLink;
 use super::wire_format::{self, PeerConnectionPreamble, PeerConnectionPurpose, PeerPreambleError};
@@ -25,7 +25,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 const SERVER_NAME: &str = "peer.tiebeam.invalid";
 
 #[derive(Debug, thiserror::Error)]
-pub enum DialError {
+pub enum PeerDialError {
     /// No TCP connection.
     #[error("cannot connect to {address}")]
     Connect {
@@ -63,10 +63,10 @@ pub enum DialError {
     NoAddress,
 }
 
-impl DialError {
+impl PeerDialError {
     /// Whether the peer sent the TLS alert which means that this node is not a member.
     fn is_membership_denial(&self) -> bool {
-        let DialError::Refused { source, .. } = self else { return false };
+        let PeerDialError::Refused { source, .. } = self else { return false };
         let tls = source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         matches!(tls, Some(rustls::Error::AlertReceived(AlertDescription::AccessDenied)))
     }
@@ -74,10 +74,10 @@ impl DialError {
 
 /// Connects to the link's peer. If all addresses fail, returns the error of the first one.
 pub async fn connect(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     purpose: PeerConnectionPurpose,
-) -> Result<TlsStream<TcpStream>, DialError> {
+) -> Result<TlsStream<TcpStream>, PeerDialError> {
     let mut first = None;
     let mut denied = false;
     for address in link.dial_addresses() {
@@ -97,18 +97,18 @@ pub async fn connect(
     // If the peer denied this node's membership at any of its addresses, record the denial,
     // regardless of the errors at the other addresses.
     link.set_membership_denied(denied);
-    Err(first.unwrap_or(DialError::NoAddress))
+    Err(first.unwrap_or(PeerDialError::NoAddress))
 }
 
 async fn connect_to_address(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     purpose: PeerConnectionPurpose,
     address: &str,
-) -> Result<TlsStream<TcpStream>, DialError> {
+) -> Result<TlsStream<TcpStream>, PeerDialError> {
     let owned = || address.to_owned();
-    let slow = || DialError::Timeout { address: owned() };
-    let failed = |source| DialError::Connect { address: owned(), source };
+    let slow = || PeerDialError::Timeout { address: owned() };
+    let failed = |source| PeerDialError::Connect { address: owned(), source };
     let found = link.resolver.resolve(address).await.map_err(failed)?;
     let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(found.as_slice()));
     let tcp = tcp.await.map_err(|_late| slow())?.map_err(failed)?;
@@ -124,14 +124,14 @@ async fn connect_to_address(
 }
 
 async fn tls_handshake(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     tcp: TcpStream,
     address: &str,
-) -> Result<TlsStream<TcpStream>, DialError> {
+) -> Result<TlsStream<TcpStream>, PeerDialError> {
     let material = shared.tls.current_material();
     let verifier = PeerCertVerifier::new(shared, material.clone(), Some(link.id.raft_id));
-    let failed = |source| DialError::Tls { address: address.to_owned(), source };
+    let failed = |source| PeerDialError::Tls { address: address.to_owned(), source };
     let config = material.client_config(verifier.clone()).map_err(|error| failed(error.into()))?;
     let name = ServerName::try_from(SERVER_NAME).map_err(|error| failed(error.into()))?;
     let connected = TlsConnector::from(config).connect(name, tcp).await;
@@ -154,15 +154,15 @@ async fn exchange_preambles(
     stream: &mut TlsStream<TcpStream>,
     purpose: PeerConnectionPurpose,
     address: &str,
-) -> Result<(), DialError> {
-    let refused = |source| DialError::Refused { address: address.to_owned(), source };
+) -> Result<(), PeerDialError> {
+    let refused = |source| PeerDialError::Refused { address: address.to_owned(), source };
     let mine = PeerConnectionPreamble { purpose, format: wire_format::FORMAT };
     stream.write_all(&mine.to_bytes()).await.map_err(refused)?;
     stream.flush().await.map_err(refused)?;
     let mut answer = [0; PeerConnectionPreamble::BYTES];
     stream.read_exact(&mut answer).await.map_err(refused)?;
     let theirs = PeerConnectionPreamble::from_bytes(answer)
-        .map_err(|source| DialError::Greeting { address: address.to_owned(), source })?;
+        .map_err(|source| PeerDialError::Greeting { address: address.to_owned(), source })?;
     link.set_wire_format(theirs.format);
     Ok(())
 }

@@ -6,9 +6,9 @@
 //! exponential backoff. An incoming connection from the member proves that it is alive, and ends
 //! the backoff at once.
 
-use super::PeersInner;
+use super::PeerConnectionManagerState;
 use super::connection_state::PeerLink;
-use super::dial::{self, DialError};
+use super::dial::{self, PeerDialError};
 use super::outbox::OutgoingPeerFrame;
 use super::wire_format::{
     FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, PeerConnectionPurpose, SILENT_MAX,
@@ -39,7 +39,10 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Maintains the outgoing stream to a member until the link is cancelled.
-pub async fn maintain_outgoing_stream(shared: Arc<PeersInner>, link: Arc<PeerLink>) {
+pub async fn maintain_outgoing_stream(
+    shared: Arc<PeerConnectionManagerState>,
+    link: Arc<PeerLink>,
+) {
     tokio::select! {
         () = link.gone.cancelled() => {}
         () = reconnect_loop(&shared, &link) => {}
@@ -47,7 +50,7 @@ pub async fn maintain_outgoing_stream(shared: Arc<PeersInner>, link: Arc<PeerLin
     link.outbox.close();
 }
 
-async fn reconnect_loop(shared: &PeersInner, link: &PeerLink) {
+async fn reconnect_loop(shared: &PeerConnectionManagerState, link: &PeerLink) {
     let mut pause = PAUSE_MIN;
     let mut logged: Option<Instant> = None;
     loop {
@@ -74,7 +77,7 @@ async fn reconnect_loop(shared: &PeersInner, link: &PeerLink) {
     }
 }
 
-fn log_unreachable(link: &PeerLink, error: &DialError, logged: &mut Option<Instant>) {
+fn log_unreachable(link: &PeerLink, error: &PeerDialError, logged: &mut Option<Instant>) {
     if logged.is_none_or(|at| at.elapsed() >= OUTAGE_LOG_INTERVAL) {
         *logged = Some(Instant::now());
         let error = report::chain(error);
@@ -90,7 +93,11 @@ fn jittered(pause: Duration) -> Duration {
 
 /// Opens the peer's outbox and writes its frames to `stream`. When the stream fails, closes the
 /// outbox and returns the error.
-async fn run_outgoing_stream<S>(shared: &PeersInner, link: &PeerLink, stream: S) -> io::Error
+async fn run_outgoing_stream<S>(
+    shared: &PeerConnectionManagerState,
+    link: &PeerLink,
+    stream: S,
+) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -109,7 +116,7 @@ where
 }
 
 async fn frame_write_loop<S>(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     mut stream: S,
 ) -> io::Result<std::convert::Infallible>
@@ -144,7 +151,7 @@ where
 
 /// Writes `batch` and any frames queued in the meantime, then flushes.
 async fn write_batches<S>(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     stream: &mut S,
     batch: &mut Vec<OutgoingPeerFrame>,
@@ -193,7 +200,11 @@ where
 
 /// Reads a member's frames and passes them to the `PeerMessageHandler` in order, until the stream
 /// ends.
-pub async fn frame_read_loop<S>(shared: &PeersInner, link: &PeerLink, mut stream: S) -> io::Error
+pub async fn frame_read_loop<S>(
+    shared: &PeerConnectionManagerState,
+    link: &PeerLink,
+    mut stream: S,
+) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -223,7 +234,7 @@ where
 /// Delivers the complete frames at the front of the buffer, and reserves capacity for the next
 /// read.
 fn deliver_complete_frames(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &PeerLink,
     buffer: &mut BytesMut,
 ) -> io::Result<()> {

@@ -31,9 +31,9 @@ pub(crate) mod tests;
 
 pub use accept::PeerConnectionAcceptor;
 pub use connection_state::is_same_key_hash;
-pub use dial::DialError;
+pub use dial::PeerDialError;
 pub use request_transport::PeerTransportError;
-pub use tls::{PeerTls, PeerTlsError};
+pub use tls::{PeerTlsError, ReloadablePeerTlsConfig};
 pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
 
 use arc_swap::ArcSwap;
@@ -63,7 +63,7 @@ const DATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// The identity and address needed to dial and authenticate another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAddressAndKey {
+pub struct PeerDialTarget {
     /// Node id × 2^16 + incarnation.
     pub raft_id: u64,
     /// The SHA-256 of the peer's public key in hex, with an optional `sha256:` prefix.
@@ -93,7 +93,7 @@ pub trait PeerMembershipSource: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
     /// All members but this node.
-    fn other_members(&self) -> Vec<PeerAddressAndKey>;
+    fn other_members(&self) -> Vec<PeerDialTarget>;
 }
 
 /// The daemon's handler for peers' frames and requests.
@@ -135,8 +135,8 @@ pub struct PeerChannelCounters {
     pub bytes_received: AtomicU64,
 }
 
-struct PeersInner {
-    tls: Arc<PeerTls>,
+struct PeerConnectionManagerState {
+    tls: Arc<ReloadablePeerTlsConfig>,
     directory: Arc<dyn PeerMembershipSource>,
     service: Arc<dyn PeerMessageHandler>,
     stop: CancellationToken,
@@ -153,7 +153,7 @@ struct PeersInner {
 }
 
 /// The connections to all other members.
-pub struct Peers(Arc<PeersInner>);
+pub struct Peers(Arc<PeerConnectionManagerState>);
 
 impl std::fmt::Debug for Peers {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -166,7 +166,7 @@ impl Peers {
     /// inside a tokio runtime, which then runs the requests. Frames use a dedicated thread.
     /// Incoming connections arrive through [`Peers::acceptor`].
     pub fn start(
-        tls: Arc<PeerTls>,
+        tls: Arc<ReloadablePeerTlsConfig>,
         directory: Arc<dyn PeerMembershipSource>,
         service: Arc<dyn PeerMessageHandler>,
         stop: CancellationToken,
@@ -176,7 +176,7 @@ impl Peers {
             tracing::warn!(%error, "no thread for peers: their frames share the workers");
             runtime.clone()
         });
-        let peers = Arc::new(Peers(Arc::new(PeersInner {
+        let peers = Arc::new(Peers(Arc::new(PeerConnectionManagerState {
             tls,
             directory,
             service,
@@ -317,7 +317,7 @@ impl Peers {
     }
 }
 
-impl PeersInner {
+impl PeerConnectionManagerState {
     fn refresh_links(self: &Arc<Self>) {
         let _guard = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.links.load_full();

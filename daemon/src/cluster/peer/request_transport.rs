@@ -6,9 +6,9 @@
 //! the service uninterpreted.
 
 use super::connection_state::PeerLink;
-use super::dial::{self, DialError};
+use super::dial::{self, PeerDialError};
 use super::wire_format::PeerConnectionPurpose;
-use super::{PeerId, PeerMessageHandler, PeersInner};
+use super::{PeerConnectionManagerState, PeerId, PeerMessageHandler};
 use bytes::Bytes;
 use http::Uri;
 use http::uri::{Authority, Scheme};
@@ -51,7 +51,7 @@ pub enum PeerTransportError {
         node: u32,
         /// The cause. One failed attempt may be shared by several requests.
         #[source]
-        source: Arc<DialError>,
+        source: Arc<PeerDialError>,
     },
     /// The HTTP/2 handshake failed.
     #[error("node {node} does not speak HTTP/2")]
@@ -88,12 +88,12 @@ impl PeerTransportError {
 pub struct PeerRequestConnection {
     sender: Option<SendRequest<Full<Bytes>>>,
     /// The time and error of the last failed dial.
-    failed: Option<(Instant, Arc<DialError>)>,
+    failed: Option<(Instant, Arc<PeerDialError>)>,
 }
 
 /// Sends a request and awaits the head of its response.
 pub async fn send(
-    shared: &Arc<PeersInner>,
+    shared: &Arc<PeerConnectionManagerState>,
     link: &Arc<PeerLink>,
     mut request: http::Request<Full<Bytes>>,
 ) -> Result<http::Response<Incoming>, PeerTransportError> {
@@ -144,7 +144,7 @@ async fn discard_connection_if_broken(link: &PeerLink, used: &SendRequest<Full<B
 
 /// Returns the open connection, or dials a new one. Concurrent callers share one attempt.
 async fn get_or_open_connection(
-    shared: &Arc<PeersInner>,
+    shared: &Arc<PeerConnectionManagerState>,
     link: &Arc<PeerLink>,
 ) -> Result<SendRequest<Full<Bytes>>, PeerTransportError> {
     let node = link.id.node;
@@ -191,7 +191,7 @@ async fn get_or_open_connection(
 
 /// Serves the requests of a member until the connection ends.
 pub async fn serve_peer_requests<S>(
-    shared: &PeersInner,
+    shared: &PeerConnectionManagerState,
     link: &Arc<PeerLink>,
     stream: S,
 ) -> Result<(), hyper::Error>

@@ -33,7 +33,7 @@ pub enum PeerTlsError {
 
 /// Node certificate, key and CA in force for new connections to and from peers.
 #[derive(Debug)]
-pub struct PeerTls(ArcSwap<PeerTlsMaterial>);
+pub struct ReloadablePeerTlsConfig(ArcSwap<PeerTlsMaterial>);
 
 /// A consistent set of node certificate, key and CA roots.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct PeerTlsMaterial {
     pub provider: Arc<CryptoProvider>,
 }
 
-impl PeerTls {
+impl ReloadablePeerTlsConfig {
     /// Takes the node's certificate and key and the CA's certificate, all PEM.
     ///
     /// # Errors
@@ -53,14 +53,18 @@ impl PeerTls {
         certificate: &str,
         key: &Secret<String>,
         authority: &str,
-    ) -> Result<PeerTls, PeerTlsError> {
-        Ok(PeerTls(ArcSwap::from_pointee(PeerTlsMaterial::new(certificate, key, authority)?)))
+    ) -> Result<ReloadablePeerTlsConfig, PeerTlsError> {
+        Ok(ReloadablePeerTlsConfig(ArcSwap::from_pointee(PeerTlsMaterial::new(
+            certificate,
+            key,
+            authority,
+        )?)))
     }
 
     /// Replaces the certificate, key and CA for new connections, for example after a renewal.
     ///
     /// # Errors
-    /// As [`PeerTls::new`]. The previous material then stays in use.
+    /// As [`ReloadablePeerTlsConfig::new`]. The previous material then stays in use.
     pub fn replace(
         &self,
         certificate: &str,

@@ -10,7 +10,7 @@
 //! a 32-byte random salt, and thus its own AES-256-GCM key. The nonce can be zero, because no key
 //! is used twice. The part before the last dot is authenticated too.
 
-use super::{CLUSTER_KEY, NodeKeyFilesError};
+use super::{CLUSTER_KEY, KeyManagementError};
 use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwap;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -28,8 +28,8 @@ const KEY_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 16;
 /// The maximum number of cluster keys. Rotations are rare, because they follow a node's removal.
 const KEYS_MAX: usize = 1000;
-const TOO_MANY: NodeKeyFilesError =
-    NodeKeyFilesError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
+const TOO_MANY: KeyManagementError =
+    KeyManagementError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
 /// The size limit of a value to encrypt. It is large enough for all parameters of an RPC call,
 /// whose body is at most 1 MiB.
 pub const SEALED_BYTES_MAX: usize = 2 << 20;
@@ -55,8 +55,8 @@ struct ClusterKeyRing {
 }
 
 impl ClusterKeyRing {
-    fn key(&self, number: u32) -> Result<&ClusterKey, NodeKeyFilesError> {
-        self.keys.get(&number).map(AsRef::as_ref).ok_or(NodeKeyFilesError::UnknownKey(number))
+    fn key(&self, number: u32) -> Result<&ClusterKey, KeyManagementError> {
+        self.keys.get(&number).map(AsRef::as_ref).ok_or(KeyManagementError::UnknownKey(number))
     }
 }
 
@@ -67,7 +67,7 @@ impl ClusterKeyRingHandle {
         Some(ClusterKeyRingHandle(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
     }
 
-    fn generate_with_key_number(number: u32) -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
+    fn generate_with_key_number(number: u32) -> Result<ClusterKeyRingHandle, KeyManagementError> {
         let key = ClusterKey::new(Secret::new(random_bytes::<KEY_BYTES>()?))?;
         ClusterKeyRingHandle::from_keys(BTreeMap::from([(number, Arc::new(key))])).ok_or(TOO_MANY)
     }
@@ -76,7 +76,7 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn generate() -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
+    pub fn generate() -> Result<ClusterKeyRingHandle, KeyManagementError> {
         ClusterKeyRingHandle::generate_with_key_number(1)
     }
 
@@ -85,7 +85,7 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
-    pub fn with_rotated_key(&self) -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
+    pub fn with_rotated_key(&self) -> Result<ClusterKeyRingHandle, KeyManagementError> {
         self.merged_with(&self.generate_next(0)?)
     }
 
@@ -93,7 +93,7 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// As [`ClusterKeyRingHandle::with_rotated_key`].
-    pub fn generate_next(&self, least: u32) -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
+    pub fn generate_next(&self, least: u32) -> Result<ClusterKeyRingHandle, KeyManagementError> {
         ClusterKeyRingHandle::generate_with_key_number(
             self.newest_key_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
         )
@@ -106,7 +106,7 @@ impl ClusterKeyRingHandle {
     pub(super) fn merged_with(
         &self,
         others: &ClusterKeyRingHandle,
-    ) -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
+    ) -> Result<ClusterKeyRingHandle, KeyManagementError> {
         let mut keys = self.0.load().keys.clone();
         keys.extend(others.0.load().keys.iter().map(|(number, key)| (*number, key.clone())));
         ClusterKeyRingHandle::from_keys(keys).ok_or(TOO_MANY)
@@ -152,8 +152,8 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The content is malformed.
-    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeyRingHandle, NodeKeyFilesError> {
-        let malformed = |reason| NodeKeyFilesError::Malformed { file: CLUSTER_KEY, reason };
+    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeyRingHandle, KeyManagementError> {
+        let malformed = |reason| KeyManagementError::Malformed { file: CLUSTER_KEY, reason };
         let mut lines = text.expose().lines();
         if lines.next() != Some(HEADER) {
             return Err(malformed("its first line is not `tiebeam cluster key 1`"));
@@ -193,9 +193,9 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The value exceeds [`SEALED_BYTES_MAX`] bytes, or the system's random generator fails.
-    pub fn seal(&self, plain: &[u8]) -> Result<String, NodeKeyFilesError> {
+    pub fn seal(&self, plain: &[u8]) -> Result<String, KeyManagementError> {
         if plain.len() > SEALED_BYTES_MAX {
-            return Err(NodeKeyFilesError::Sealed("the value is too large"));
+            return Err(KeyManagementError::Sealed("the value is too large"));
         }
         let ring = self.0.load();
         let prefix = format!("sealed1.{}", ring.newest);
@@ -205,7 +205,7 @@ impl ClusterKeyRingHandle {
         let mut value = Secret::new(Vec::with_capacity(plain.len() + aead::MAX_TAG_LEN));
         value.expose_mut().extend_from_slice(plain);
         key.seal_in_place_append_tag(zero_nonce(), aead::Aad::from(&prefix), value.expose_mut())
-            .map_err(|_| NodeKeyFilesError::Crypto("seal a value"))?;
+            .map_err(|_| KeyManagementError::Crypto("seal a value"))?;
         let sealed = [&salt[..], value.expose()].concat();
         Ok(format!("{prefix}.{}", BASE64.encode(sealed)))
     }
@@ -219,15 +219,15 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The value is malformed or was tampered with, or this node lacks its key.
-    pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, NodeKeyFilesError> {
-        let malformed = NodeKeyFilesError::Sealed("it is not of the form sealed1.<number>.<text>");
+    pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, KeyManagementError> {
+        let malformed = KeyManagementError::Sealed("it is not of the form sealed1.<number>.<text>");
         let Some((prefix, text)) = sealed.rsplit_once('.') else { return Err(malformed) };
         let Some(number) = prefix.strip_prefix("sealed1.").and_then(parse_canonical_u32) else {
             return Err(malformed);
         };
         let mut bytes = BASE64.decode(text).map_err(|_| malformed)?;
         let Some((salt, value)) = bytes.split_first_chunk_mut::<KEY_BYTES>() else {
-            return Err(NodeKeyFilesError::Sealed("it is too short"));
+            return Err(KeyManagementError::Sealed("it is too short"));
         };
         let ring = self.0.load();
         let key = ring.key(number).inspect_err(|_| self.1.store(number, Relaxed))?;
@@ -235,7 +235,7 @@ impl ClusterKeyRingHandle {
             .derive_value_key(salt)?
             .open_in_place(zero_nonce(), aead::Aad::from(prefix), value)
             .map_err(|_| {
-                NodeKeyFilesError::Sealed("it was changed, or sealed by another cluster")
+                KeyManagementError::Sealed("it was changed, or sealed by another cluster")
             })?;
         let opened = Secret::new(plain.to_vec());
         zeroize::Zeroize::zeroize(&mut bytes);
@@ -251,7 +251,7 @@ impl ClusterKeyRingHandle {
         &self,
         job_id: &str,
         path: &str,
-    ) -> Result<[u8; KEY_BYTES], NodeKeyFilesError> {
+    ) -> Result<[u8; KEY_BYTES], KeyManagementError> {
         let ring = self.0.load();
         let mut salt = hmac::Context::with_key(&ring.key(ring.newest)?.commit);
         salt.update(job_id.as_bytes());
@@ -270,7 +270,7 @@ impl ClusterKeyRingHandle {
         job: &str,
         path: &str,
         value: &[u8],
-    ) -> Result<String, NodeKeyFilesError> {
+    ) -> Result<String, KeyManagementError> {
         let salt = self.commitment_salt(job, path)?;
         Ok(prefixed_sha256_hex(&[&salt, value]))
     }
@@ -298,7 +298,7 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn generate_nonce(&self) -> Result<String, NodeKeyFilesError> {
+    pub fn generate_nonce(&self) -> Result<String, KeyManagementError> {
         Ok(format!("{}.{}", self.newest_key_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
@@ -314,9 +314,9 @@ impl ClusterKeyRingHandle {
         purpose: &str,
         id: &str,
         nonce: &str,
-    ) -> Result<Secret<String>, NodeKeyFilesError> {
+    ) -> Result<Secret<String>, KeyManagementError> {
         let number = nonce.split_once('.').and_then(|(number, _)| parse_canonical_u32(number));
-        let number = number.ok_or(NodeKeyFilesError::Sealed("its nonce names no key"))?;
+        let number = number.ok_or(KeyManagementError::Sealed("its nonce names no key"))?;
         let mut mac = hmac::Context::with_key(&self.0.load().key(number)?.token);
         // Domain separation: a bearer token's MAC input begins with `tb1.`, and this input never
         // does.
@@ -331,7 +331,11 @@ impl ClusterKeyRingHandle {
     ///
     /// # Errors
     /// This node lacks the key.
-    pub fn token_mac(&self, number: u32, text: &str) -> Result<[u8; KEY_BYTES], NodeKeyFilesError> {
+    pub fn token_mac(
+        &self,
+        number: u32,
+        text: &str,
+    ) -> Result<[u8; KEY_BYTES], KeyManagementError> {
         digest_to_array(hmac::sign(&self.0.load().key(number)?.token, text.as_bytes()).as_ref())
     }
 
@@ -343,14 +347,14 @@ impl ClusterKeyRingHandle {
 }
 
 impl ClusterKey {
-    fn new(root: Secret<[u8; KEY_BYTES]>) -> Result<ClusterKey, NodeKeyFilesError> {
+    fn new(root: Secret<[u8; KEY_BYTES]>) -> Result<ClusterKey, KeyManagementError> {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, HEADER.as_bytes());
         let prk = salt.extract(root.expose());
-        let derived = |name: &'static str| -> Result<Secret<[u8; KEY_BYTES]>, NodeKeyFilesError> {
+        let derived = |name: &'static str| -> Result<Secret<[u8; KEY_BYTES]>, KeyManagementError> {
             let mut bytes = Secret::new([0; KEY_BYTES]);
             prk.expand(&[name.as_bytes()], hkdf::HKDF_SHA256)
                 .and_then(|okm| okm.fill(bytes.expose_mut()))
-                .map_err(|_| NodeKeyFilesError::Crypto("derive a key"))?;
+                .map_err(|_| KeyManagementError::Crypto("derive a key"))?;
             Ok(bytes)
         };
         Ok(ClusterKey {
@@ -366,11 +370,11 @@ impl ClusterKey {
     fn derive_value_key(
         &self,
         salt: &[u8; KEY_BYTES],
-    ) -> Result<aead::LessSafeKey, NodeKeyFilesError> {
+    ) -> Result<aead::LessSafeKey, KeyManagementError> {
         self.seal
             .expand(&[b"sealed value 1", salt], &aead::AES_256_GCM)
             .map(|okm| aead::LessSafeKey::new(aead::UnboundKey::from(okm)))
-            .map_err(|_| NodeKeyFilesError::Crypto("derive a key"))
+            .map_err(|_| KeyManagementError::Crypto("derive a key"))
     }
 }
 
@@ -384,11 +388,11 @@ pub fn hash_one_time_secret(secret: &str) -> String {
 ///
 /// # Errors
 /// The system's random generator fails.
-pub fn random_bytes<const N: usize>() -> Result<[u8; N], NodeKeyFilesError> {
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], KeyManagementError> {
     let mut bytes = [0; N];
     ring::rand::SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| NodeKeyFilesError::Crypto("give random bytes"))?;
+        .map_err(|_| KeyManagementError::Crypto("give random bytes"))?;
     Ok(bytes)
 }
 
@@ -407,8 +411,8 @@ pub(crate) fn parse_canonical_u32(text: &str) -> Option<u32> {
     text.parse::<u32>().ok().filter(|number| number.to_string() == text)
 }
 
-fn digest_to_array(digest: &[u8]) -> Result<[u8; KEY_BYTES], NodeKeyFilesError> {
-    digest.try_into().map_err(|_| NodeKeyFilesError::Crypto("make a digest of 32 bytes"))
+fn digest_to_array(digest: &[u8]) -> Result<[u8; KEY_BYTES], KeyManagementError> {
+    digest.try_into().map_err(|_| KeyManagementError::Crypto("make a digest of 32 bytes"))
 }
 
 fn zero_nonce() -> aead::Nonce {
@@ -498,7 +502,7 @@ mod tests {
         assert_eq!(new.newest_key_number(), 3);
         assert!(new.open(&sealed).is_ok());
         let newer = new.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
-        assert!(matches!(old.open(&newer), Err(NodeKeyFilesError::UnknownKey(3))));
+        assert!(matches!(old.open(&newer), Err(KeyManagementError::UnknownKey(3))));
         assert_eq!(new.fingerprint(2), old.fingerprint(2));
         assert_ne!(
             new.fingerprint(3),

@@ -33,7 +33,7 @@ pub const CA_KEY: &str = "ca.key";
 
 /// A key cannot be made, read or used.
 #[derive(Debug, thiserror::Error)]
-pub enum NodeKeyFilesError {
+pub enum KeyManagementError {
     /// A key file could not be written.
     #[error("cannot write a key file")]
     Write(#[source] DurableFileWriteError),
@@ -108,17 +108,17 @@ impl NodeKeys {
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
-    pub fn create(data: &Path) -> Result<NodeKeys, NodeKeyFilesError> {
+    pub fn create(data: &Path) -> Result<NodeKeys, KeyManagementError> {
         NodeKeys::create_with_cluster_keys(data, ClusterKeyRingHandle::generate()?, None)
     }
 
-    fn write_key_files(&self, data: &Path) -> Result<(), NodeKeyFilesError> {
+    fn write_key_files(&self, data: &Path) -> Result<(), KeyManagementError> {
         let folder = data.join(FOLDER);
-        durable_file::ensure_dir(&folder, 0o700).map_err(NodeKeyFilesError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(KeyManagementError::Write)?;
         let write = |name: &str, text: &Secret<String>| {
             let path = folder.join(name);
             durable_file::create_new_file(&path, text.expose().as_bytes(), 0o600)
-                .map_err(NodeKeyFilesError::Write)
+                .map_err(KeyManagementError::Write)
         };
         write(NODE_KEY, &self.node_key)?;
         write(CLUSTER_KEY, &self.cluster.to_text())?;
@@ -137,7 +137,7 @@ impl NodeKeys {
         data: &Path,
         cluster: ClusterKeyRingHandle,
         ca_key: Option<Secret<String>>,
-    ) -> Result<NodeKeys, NodeKeyFilesError> {
+    ) -> Result<NodeKeys, KeyManagementError> {
         let ca_key = match ca_key {
             Some(key) => key,
             None => generate_private_key()?,
@@ -158,11 +158,11 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated or written.
-    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), NodeKeyFilesError> {
+    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyManagementError> {
         let key = generate_private_key()?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable_file::replace_atomically(&path, key.expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         self.ca_key = Some(key);
         Ok(())
     }
@@ -171,12 +171,12 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated or written.
-    pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), NodeKeyFilesError> {
+    pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), KeyManagementError> {
         let rotated = self.cluster.with_rotated_key()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         let text = rotated.to_text();
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         self.cluster = rotated.into();
         Ok(())
     }
@@ -186,16 +186,16 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated, written or read.
-    pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, NodeKeyFilesError> {
+    pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, KeyManagementError> {
         let folder = data.join(FOLDER);
-        durable_file::ensure_dir(&folder, 0o700).map_err(NodeKeyFilesError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(KeyManagementError::Write)?;
         let path = folder.join(NODE_KEY);
         if path.exists() {
             return read_private_key_pem(&path, NODE_KEY);
         }
         let key = generate_private_key()?;
         durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         Ok(key)
     }
 
@@ -203,18 +203,21 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The keys are malformed or cannot be written.
-    pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), NodeKeyFilesError> {
+    pub fn store_cluster_keys(
+        data: &Path,
+        text: &Secret<String>,
+    ) -> Result<(), KeyManagementError> {
         ClusterKeyRingHandle::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)
+            .map_err(KeyManagementError::Write)
     }
 
     /// Reads the keys of a data folder.
     ///
     /// # Errors
     /// A key is damaged, accessible to others, or missing. Only the CA key is optional.
-    pub fn load(data: &Path) -> Result<NodeKeys, NodeKeyFilesError> {
+    pub fn load(data: &Path) -> Result<NodeKeys, KeyManagementError> {
         let folder = data.join(FOLDER);
         check_mode_and_owner(&folder, 0o700)?;
         let ca_path = folder.join(CA_KEY);
@@ -272,11 +275,11 @@ impl NodeKeys {
         &self,
         data: &Path,
         next: ClusterKeyRingHandle,
-    ) -> Result<(), NodeKeyFilesError> {
+    ) -> Result<(), KeyManagementError> {
         let _guard = self.lock_key_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
         durable_file::replace_atomically(&path, next.to_text().expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         self.next.store(Some(Arc::new(next)));
         Ok(())
     }
@@ -290,7 +293,7 @@ impl NodeKeys {
         &self,
         data: &Path,
         named: &ClusterKeyStatus,
-    ) -> Result<bool, NodeKeyFilesError> {
+    ) -> Result<bool, KeyManagementError> {
         let _guard = self.lock_key_files();
         let next = self.next.load_full();
         let Some(next) = next.filter(|next| {
@@ -314,7 +317,7 @@ impl NodeKeys {
         &self,
         data: &Path,
         earlier: &ClusterKeyRingHandle,
-    ) -> Result<(), NodeKeyFilesError> {
+    ) -> Result<(), KeyManagementError> {
         let _guard = self.lock_key_files();
         self.persist_and_use_cluster_keys(data, &earlier.merged_with(&self.cluster)?)
     }
@@ -323,10 +326,10 @@ impl NodeKeys {
         &self,
         data: &Path,
         all: &ClusterKeyRingHandle,
-    ) -> Result<(), NodeKeyFilesError> {
+    ) -> Result<(), KeyManagementError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, all.to_text().expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         self.cluster.replace(all);
         Ok(())
     }
@@ -340,14 +343,14 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key is malformed or cannot be written.
-    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), NodeKeyFilesError> {
-        rcgen::KeyPair::from_pem(key.expose()).map_err(|_| NodeKeyFilesError::Malformed {
+    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), KeyManagementError> {
+        rcgen::KeyPair::from_pem(key.expose()).map_err(|_| KeyManagementError::Malformed {
             file: CA_KEY,
             reason: "no private key in PKCS #8 PEM",
         })?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
-            .map_err(NodeKeyFilesError::Write)?;
+            .map_err(KeyManagementError::Write)?;
         // The `set` cannot fail, because only one task on this node fetches the CA key.
         let _ = self.late_ca_key.set(key);
         Ok(())
@@ -355,41 +358,41 @@ impl NodeKeys {
 }
 
 /// A new private key (ECDSA P-256, PKCS #8, PEM).
-fn generate_private_key() -> Result<Secret<String>, NodeKeyFilesError> {
-    let pair = rcgen::KeyPair::generate().map_err(NodeKeyFilesError::Generate)?;
+fn generate_private_key() -> Result<Secret<String>, KeyManagementError> {
+    let pair = rcgen::KeyPair::generate().map_err(KeyManagementError::Generate)?;
     Ok(Secret::new(pair.serialize_pem()))
 }
 
 fn read_private_key_pem(
     path: &Path,
     file: &'static str,
-) -> Result<Secret<String>, NodeKeyFilesError> {
+) -> Result<Secret<String>, KeyManagementError> {
     let text = read_owner_only_file(path)?;
-    rcgen::KeyPair::from_pem(text.expose()).map_err(|_| NodeKeyFilesError::Malformed {
+    rcgen::KeyPair::from_pem(text.expose()).map_err(|_| KeyManagementError::Malformed {
         file,
         reason: "no private key in PKCS #8 PEM",
     })?;
     Ok(text)
 }
 
-fn read_owner_only_file(path: &Path) -> Result<Secret<String>, NodeKeyFilesError> {
+fn read_owner_only_file(path: &Path) -> Result<Secret<String>, KeyManagementError> {
     check_mode_and_owner(path, 0o600)?;
     fs::read_to_string(path)
         .map(Secret::new)
-        .map_err(|source| NodeKeyFilesError::Read { path: path.to_owned(), source })
+        .map_err(|source| KeyManagementError::Read { path: path.to_owned(), source })
 }
 
-fn check_mode_and_owner(path: &Path, wanted: u32) -> Result<(), NodeKeyFilesError> {
+fn check_mode_and_owner(path: &Path, wanted: u32) -> Result<(), KeyManagementError> {
     let path_buf = || path.to_owned();
     let found = fs::symlink_metadata(path)
-        .map_err(|source| NodeKeyFilesError::Read { path: path_buf(), source })?;
+        .map_err(|source| KeyManagementError::Read { path: path_buf(), source })?;
     let mode = found.permissions().mode() & 0o7777;
     if mode != wanted {
-        return Err(NodeKeyFilesError::Mode { path: path_buf(), found: mode, wanted });
+        return Err(KeyManagementError::Mode { path: path_buf(), found: mode, wanted });
     }
     let user = rustix::process::geteuid().as_raw();
     if found.uid() != user {
-        return Err(NodeKeyFilesError::Owner {
+        return Err(KeyManagementError::Owner {
             path: path_buf(),
             found: found.uid(),
             wanted: user,
@@ -416,7 +419,7 @@ mod tests {
         assert_eq!(made.cluster.to_text().expose(), read.cluster.to_text().expose());
         assert_ne!(read.node_key.expose(), read.ca_key.expect("a CA key").expose());
         let again = NodeKeys::create(data.path()).err().expect("no second set of keys");
-        assert!(matches!(again, NodeKeyFilesError::Write(e) if e.already_exists()));
+        assert!(matches!(again, KeyManagementError::Write(e) if e.already_exists()));
     }
 
     #[test]
@@ -500,7 +503,7 @@ mod tests {
                 .unwrap_or_else(|e| panic!("{e}"))
         );
         assert_eq!(keys.cluster.missing_key_number(), 0, "nobody needed it yet");
-        assert!(matches!(keys.cluster.open(&sealed), Err(NodeKeyFilesError::UnknownKey(2))));
+        assert!(matches!(keys.cluster.open(&sealed), Err(KeyManagementError::UnknownKey(2))));
         assert_eq!(keys.cluster.missing_key_number(), 2);
         keys.store_earlier_cluster_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!((keys.cluster.missing_key_number(), keys.cluster.newest_key_number()), (0, 3));
@@ -517,9 +520,9 @@ mod tests {
         assert!(NodeKeys::load(data.path()).is_ok_and(|keys| keys.ca_key.is_none()));
         fs::write(folder.join(NODE_KEY), "-----BEGIN PRIVATE KEY-----").expect("written");
         let error = NodeKeys::load(data.path()).err().expect("damaged");
-        assert!(matches!(error, NodeKeyFilesError::Malformed { file: NODE_KEY, .. }), "{error}");
+        assert!(matches!(error, KeyManagementError::Malformed { file: NODE_KEY, .. }), "{error}");
         fs::remove_file(folder.join(NODE_KEY)).expect("removed");
         let error = NodeKeys::load(data.path()).err().expect("missing");
-        assert!(matches!(error, NodeKeyFilesError::Read { .. }), "{error}");
+        assert!(matches!(error, KeyManagementError::Read { .. }), "{error}");
     }
 }

@@ -5,7 +5,7 @@
 //! started. This module never panics.
 
 use super::{
-    ExecSettings, FILE, Settings,
+    CommandExecutionSettings, FILE, Settings,
     key_table::{KEYS, NodeSettingDeclaration, NodeSettingSyntax},
 };
 use serde_json::Value;
@@ -106,7 +106,7 @@ impl Settings {
             }
             if name == DEV {
                 if !has_section(&text, "exec") {
-                    settings.exec = ExecSettings::dev_defaults();
+                    settings.exec = CommandExecutionSettings::dev_defaults();
                 }
                 continue;
             }

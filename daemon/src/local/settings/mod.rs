@@ -18,7 +18,7 @@ pub use load::SettingsError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use tiebeam_databases::volume_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
 /// The file's name below the data folder.
 pub const FILE: &str = "tiebeamd.yaml";
@@ -44,11 +44,11 @@ pub struct Settings {
     /// The disks, user and programs of database instances.
     pub databases: DatabaseNodeSettings,
     /// The policy for the programs that jobs may run on this node.
-    pub exec: ExecSettings,
+    pub exec: CommandExecutionSettings,
     /// The daemon's own log.
     pub log: LoggingSettings,
     /// The size limit of the job history on this node's disk.
-    pub history: HistorySettings,
+    pub history: JobHistorySizeSettings,
     /// Thresholds for free disk space.
     pub disk: FreeDiskSpaceSettings,
     /// The socket for local callers.
@@ -64,7 +64,7 @@ pub struct Settings {
 #[serde(deny_unknown_fields, default)]
 pub struct RpcSettings {
     /// Whether a follower redirects or forwards calls that are meant for the master.
-    pub on_follower: FollowerCallPolicy,
+    pub on_follower: FollowerRpcRoutingMode,
     /// Origins from which a browser may call.
     pub origins: Vec<String>,
     /// Allowed values of the `Host` header, in addition to the members' own names.
@@ -74,7 +74,7 @@ pub struct RpcSettings {
 /// Value of `rpc.on_follower`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FollowerCallPolicy {
+pub enum FollowerRpcRoutingMode {
     /// Answer `302` with the master's address.
     #[default]
     Redirect,
@@ -93,7 +93,7 @@ pub struct MetricsSettings {
 /// The settings file's section `exec`: the programs that jobs may run on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ExecSettings {
+pub struct CommandExecutionSettings {
     /// Whether jobs may start programs here at all.
     pub enabled: bool,
     /// Absolute paths of the programs that may be started.
@@ -160,7 +160,7 @@ pub enum LogFormat {
 /// The settings file's section `history`: the size limit of the job history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct HistorySettings {
+pub struct JobHistorySizeSettings {
     /// Bytes that the history may use on this node.
     pub bytes_max: ByteSize,
 }
@@ -278,9 +278,9 @@ impl Default for Settings {
             images: FirmwareImageServingSettings::default(),
             files: BucketAndTemplateFileSettings::default(),
             databases: DatabaseNodeSettings::default(),
-            exec: ExecSettings::default(),
+            exec: CommandExecutionSettings::default(),
             log: LoggingSettings::default(),
-            history: HistorySettings::default(),
+            history: JobHistorySizeSettings::default(),
             disk: FreeDiskSpaceSettings::default(),
             unix_socket: UnixSocketSettings::default(),
             peer: PeerAddressSettings::default(),
@@ -289,9 +289,9 @@ impl Default for Settings {
     }
 }
 
-impl Default for ExecSettings {
-    fn default() -> ExecSettings {
-        ExecSettings {
+impl Default for CommandExecutionSettings {
+    fn default() -> CommandExecutionSettings {
+        CommandExecutionSettings {
             enabled: false,
             allow: Vec::new(),
             users: vec!["nobody".to_owned()],
@@ -315,19 +315,19 @@ const DEV_PROGRAMS: [&str; 10] = [
     "/usr/bin/uptime",
 ];
 
-impl ExecSettings {
+impl CommandExecutionSettings {
     /// The defaults on the nodes of `tiebeamd dev`.
-    pub fn dev_defaults() -> ExecSettings {
+    pub fn dev_defaults() -> CommandExecutionSettings {
         let uid = nix::unistd::geteuid();
         let own = nix::unistd::User::from_uid(uid).ok().flatten().filter(|_| !uid.is_root());
-        let exec = ExecSettings::default();
-        ExecSettings {
+        let exec = CommandExecutionSettings::default();
+        CommandExecutionSettings {
             enabled: true,
             allow: DEV_PROGRAMS.map(str::to_owned).into(),
             // Only root can run programs as another user.
             users: own.map_or(exec.users, |user| vec![user.name]),
             plugins: vec!["*".to_owned()],
-            ..ExecSettings::default()
+            ..CommandExecutionSettings::default()
         }
     }
 
@@ -340,9 +340,9 @@ impl ExecSettings {
     }
 }
 
-impl Default for HistorySettings {
-    fn default() -> HistorySettings {
-        HistorySettings { bytes_max: ByteSize(20 << 30) }
+impl Default for JobHistorySizeSettings {
+    fn default() -> JobHistorySizeSettings {
+        JobHistorySizeSettings { bytes_max: ByteSize(20 << 30) }
     }
 }
 

@@ -103,10 +103,10 @@ mod tests {
         let settings = Settings {
             listen: "127.0.0.11:20003".parse().expect("address"),
             advertise: Some("n11.example:20003".to_owned()),
-            exec: ExecSettings {
+            exec: CommandExecutionSettings {
                 enabled: true,
                 allow: vec!["/bin/a b".to_owned()],
-                ..ExecSettings::default()
+                ..CommandExecutionSettings::default()
             },
             disk: FreeDiskSpaceSettings {
                 free_bytes_min: ByteSize(5),

@@ -143,15 +143,15 @@ const COMPRESSED: [(&[u8], &str); 5] = [
 ];
 
 /// A reader that counts and hashes the bytes that it reads.
-struct DigestingReader<R> {
+struct HashingReader<R> {
     inner: R,
     bytes: u64,
     digest: digest::Context,
 }
 
-impl<R: Read> DigestingReader<R> {
-    fn new(inner: R) -> DigestingReader<R> {
-        DigestingReader { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
+impl<R: Read> HashingReader<R> {
+    fn new(inner: R) -> HashingReader<R> {
+        HashingReader { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
     }
 
     fn into_manifest_entry(self, name: &str) -> BackupManifestEntry {
@@ -160,7 +160,7 @@ impl<R: Read> DigestingReader<R> {
     }
 }
 
-impl<R: Read> Read for DigestingReader<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.digest.update(buffer.get(..read).unwrap_or_default());
@@ -230,7 +230,7 @@ impl ClusterBackupArchiveWriter {
         from: impl Read,
         bytes: u64,
     ) -> Result<(), BackupFileError> {
-        let mut digesting = DigestingReader::new(from.take(bytes));
+        let mut digesting = HashingReader::new(from.take(bytes));
         self.append_tar_entry(name, &mut digesting, bytes)?;
         if digesting.bytes != bytes {
             return Err(BackupFileError::Shrunk(name.to_owned()));
@@ -341,7 +341,7 @@ impl VerifiedBackup {
             if !is_valid_entry_name(name) {
                 return Err(damaged("there is something in it that no backup has"));
             }
-            let mut digesting = DigestingReader::new(reader);
+            let mut digesting = HashingReader::new(reader);
             io::copy(&mut digesting, &mut io::sink())
                 .map_err(|source| BackupFileError::Read { path: path.to_owned(), source })?;
             entries.push(digesting.into_manifest_entry(name));

@@ -5,7 +5,7 @@
 //! authenticated as associated data. The only I/O is reading the passphrase file.
 
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{ClusterKeyRingHandle, NodeKeyFilesError};
+use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use crate::local::secret_wrapper::Secret;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -42,7 +42,7 @@ pub enum BackupKeyEncryptionError {
     WrongPassphrase,
     /// A decrypted key is invalid, or no salt could be generated.
     #[error("a key in the backup cannot be used")]
-    Key(#[source] NodeKeyFilesError),
+    Key(#[source] KeyManagementError),
     /// A cryptographic operation failed.
     #[error("the system's cryptography refused to {0}")]
     Crypto(&'static str),

@@ -16,11 +16,13 @@ mod tests;
 
 use crate::local::ca::{self, CaError};
 use crate::local::hardening::{self, StartupHardeningError};
-use crate::local::keys::{NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::node_identity::{Identity, NodeIdentityFileError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
+use crate::program::offline_state::{
+    OfflineLogReplayResult, OfflineRaftStorage, OfflineStateLoadError,
+};
 use archive_format::{BackupFileError, BackupManifest, ClusterBackupArchiveWriter};
 use key_encryption::BackupKeyEncryptionError;
 use std::collections::BTreeSet;
@@ -31,7 +33,7 @@ use tiebeam_core::State;
 use tiebeam_core::bucket_files::{PLUGIN_BUCKET, bucket_of};
 use tiebeam_proto::chain;
 use tiebeamd_store::blobs::is_digest;
-use tiebeamd_store::file_store::FirmwareAndBucketFileStore;
+use tiebeamd_store::file_store::ContentAddressedFileStore;
 use tiebeamd_store::history::backup_files::{self, HistoryBackupFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
@@ -77,7 +79,7 @@ pub enum NodeBackupError {
     IncompleteHistory(String),
     /// The keys cannot be read.
     #[error("the keys cannot be read")]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// The keys cannot be sealed.
     #[error("the keys cannot be sealed")]
     Seal(#[source] BackupKeyEncryptionError),
@@ -111,8 +113,8 @@ pub struct BackupReport {
 }
 
 /// State at one index, with the matching history files.
-struct BackupStateAndHistory {
-    replayed: ReplayedState,
+struct BackupSourceData {
+    replayed: OfflineLogReplayResult,
     pieces: Vec<HistoryBackupFile>,
     left_out: u64,
 }
@@ -129,7 +131,7 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
     let passphrase = passphrase.map_err(NodeBackupError::Seal)?;
     let mut writer = ClusterBackupArchiveWriter::create(&options.to, wall_now())
         .map_err(NodeBackupError::File)?;
-    let BackupStateAndHistory { replayed, pieces, left_out } =
+    let BackupSourceData { replayed, pieces, left_out } =
         read_backup_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
     let add = |result: Result<(), BackupFileError>| result.map_err(NodeBackupError::File);
@@ -176,7 +178,11 @@ fn load_and_encrypt_keys(
         .map_err(NodeBackupError::Seal)
 }
 
-fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> BackupManifest {
+fn build_manifest(
+    identity: &Identity,
+    replayed: &OfflineLogReplayResult,
+    keys: bool,
+) -> BackupManifest {
     let state = &replayed.state;
     BackupManifest {
         format: archive_format::FORMAT,
@@ -203,7 +209,7 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
 fn read_backup_content_with_retries(
     data: &Path,
     own: u64,
-) -> Result<BackupStateAndHistory, NodeBackupError> {
+) -> Result<BackupSourceData, NodeBackupError> {
     let mut wanted = None;
     for nth in 1.. {
         let attempt = read_backup_content(data, own);
@@ -233,23 +239,20 @@ fn is_daemon_running(data: &Path) -> Result<bool, NodeBackupError> {
     }
 }
 
-fn read_backup_content(
-    data: &Path,
-    own: u64,
-) -> Result<(BackupStateAndHistory, u64), NodeBackupError> {
+fn read_backup_content(data: &Path, own: u64) -> Result<(BackupSourceData, u64), NodeBackupError> {
     let offline = OfflineRaftStorage::read(data).map_err(NodeBackupError::Replay)?;
     let replayed = offline.replay_committed(own).map_err(NodeBackupError::Replay)?;
     let pieces = verified_history_files(data, &replayed)?;
     let last = offline.last_index();
     let left_out = last.saturating_sub(replayed.state.applied);
-    Ok((BackupStateAndHistory { replayed, pieces, left_out }, last))
+    Ok((BackupSourceData { replayed, pieces, left_out }, last))
 }
 
 /// The history's files up to the snapshot. They are verified first, because a backup of a damaged
 /// history is useless.
 fn verified_history_files(
     data: &Path,
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
 ) -> Result<Vec<HistoryBackupFile>, NodeBackupError> {
     let folder = data.join("history");
     let from = replayed.from;
@@ -322,7 +325,7 @@ fn add_bucket_files(
     state: &State,
     writer: &mut ClusterBackupArchiveWriter,
 ) -> Result<usize, NodeBackupError> {
-    let store = FirmwareAndBucketFileStore::new(&options.data);
+    let store = ContentAddressedFileStore::new(&options.data);
     let mut added = BTreeSet::new();
     let files = state.files.iter().map(|(path, file)| (&**path, file.content()));
     let files = files.filter(|(path, _)| options.with_files || bucket_of(path) == PLUGIN_BUCKET);

@@ -5,7 +5,7 @@ use crate::local::wall_clock::wall_now;
 use crate::program::join::pinned_https::{
     self, PinnedHttpsError, PinnedHttpsRequest, PinnedHttpsResponse,
 };
-use crate::service::joining::token::CaPin;
+use crate::service::joining::token::PinnedCaFingerprint;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::Method;
@@ -52,7 +52,7 @@ pub enum DevAdminCallError {
 /// A client that runs jobs as `admin`.
 pub struct DevClusterAdminClient {
     addresses: Vec<String>,
-    pin: CaPin,
+    pin: PinnedCaFingerprint,
     login: Secret<String>,
     password_file: PathBuf,
 }
@@ -71,7 +71,9 @@ impl DevClusterAdminClient {
         let authority = || DevAdminCallError::Authority(ca.to_owned());
         let summaries = crate::local::cert_parsing::summaries_from_pem(&read(ca)?);
         let summaries = summaries.map_err(|_| authority())?;
-        let pin = summaries.first().and_then(|one| CaPin::from_fingerprint(&one.fingerprint));
+        let pin = summaries
+            .first()
+            .and_then(|one| PinnedCaFingerprint::from_fingerprint(&one.fingerprint));
         let password = Secret::new(read(file)?);
         let line = password.expose().lines().next().unwrap_or_default();
         let login = format!("Basic {}", STANDARD.encode(format!("admin:{line}")));

@@ -4,13 +4,13 @@
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::settings_sections::{allow_directory_traversal, append_section, has_section};
 use super::{DevClusterError, io_error};
-use crate::engine::postgres_process;
+use crate::engine::postgres_child_process;
 use crate::local::settings::Settings;
 use serde_json::json;
 use std::fs;
 use std::path::Path;
-use tiebeam_databases::volume_node_requests::{
-    DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation,
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, DatabaseNodeRequest, DatabaseNodeSettings,
 };
 
 /// The environment variable that gives the `--exec` command the database's connection URI,
@@ -101,15 +101,19 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
     settings.databases.disks.insert(DISK.to_owned(), disk.clone());
     for volume in entries(&disk) {
         for instance in entries(&volume.path()).filter(|e| e.path().join("agent.lock").exists()) {
-            let operation = VolumeOperation::StopInstance { directory: name_of(&instance) };
+            let operation = DatabaseNodeOperation::StopInstance { directory: name_of(&instance) };
             let request =
-                VolumeNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
+                DatabaseNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
             let timeout_s = request.operation.timeout_s();
             let listen = settings.listen.ip();
-            let input =
-                postgres_process::encode_volume_request(&settings.databases, listen, request, None);
+            let input = postgres_child_process::encode_volume_request(
+                &settings.databases,
+                listen,
+                request,
+                None,
+            );
             if let Err(error) =
-                postgres_process::run_volume_request(&program, &input, timeout_s).await
+                postgres_child_process::run_volume_request(&program, &input, timeout_s).await
             {
                 eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());
             }

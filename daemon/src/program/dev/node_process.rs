@@ -21,7 +21,7 @@ const READY_WAIT: Duration = Duration::from_secs(30);
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
 /// A running node process. It is stopped on drop, so that an error leaves no process behind.
-pub struct NodeProcess {
+pub struct DevClusterNodeProcess {
     pub id: u32,
     pub child: Child,
     pub data: PathBuf,
@@ -30,7 +30,7 @@ pub struct NodeProcess {
     log: PathBuf,
 }
 
-impl Drop for NodeProcess {
+impl Drop for DevClusterNodeProcess {
     fn drop(&mut self) {
         stop_nodes(std::slice::from_mut(self));
     }
@@ -147,7 +147,7 @@ async fn stop_child(
     }
 }
 
-impl NodeProcess {
+impl DevClusterNodeProcess {
     /// Starts a node whose data directory is already initialized.
     pub fn start(
         id: u32,
@@ -155,7 +155,7 @@ impl NodeProcess {
         address: String,
         log: PathBuf,
         console: Option<&std::path::Path>,
-    ) -> Result<NodeProcess, DevClusterError> {
+    ) -> Result<DevClusterNodeProcess, DevClusterError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
             // A daemon already uses this data directory. If a second one were started, the old one
             // would answer in its place, and both would write to the same log file.
@@ -176,7 +176,7 @@ impl NodeProcess {
             .stderr(errors)
             .spawn()
             .map_err(io_error("start tiebeamd run"))?;
-        Ok(NodeProcess { id, child, data, address, log })
+        Ok(DevClusterNodeProcess { id, child, data, address, log })
     }
 
     /// The node's base URL.
@@ -219,7 +219,7 @@ impl NodeProcess {
 /// wait, because users try failover by killing and restarting nodes. EOF on standard input is
 /// ignored, because the cluster may run in the background.
 pub fn wait_for_shutdown(
-    nodes: &mut [NodeProcess],
+    nodes: &mut [DevClusterNodeProcess],
     signals: &mut DevClusterStopSignals,
 ) -> Result<ExitCode, DevClusterError> {
     let mut ended = BTreeSet::new();
@@ -249,7 +249,7 @@ fn print_log_tail(log: &Path) {
 }
 
 /// Sends SIGTERM to all nodes, then SIGKILL to any node that is still running after `STOP_WAIT`.
-pub fn stop_nodes(nodes: &mut [NodeProcess]) {
+pub fn stop_nodes(nodes: &mut [DevClusterNodeProcess]) {
     for node in nodes.iter_mut() {
         let runs = !matches!(node.child.try_wait(), Ok(Some(_)));
         if let (true, Ok(pid)) = (runs, i32::try_from(node.child.id())) {
@@ -296,7 +296,7 @@ mod tests {
         let by_hand = UnixListener::bind(data.join(crate::program::run::SOCKET)).expect("a socket");
         let child = Command::new("true").spawn().expect("a process");
         let log = data.join("log");
-        let node = NodeProcess { id: 11, child, data, address: String::new(), log };
+        let node = DevClusterNodeProcess { id: 11, child, data, address: String::new(), log };
         let is_stopped = Arc::new(AtomicBool::new(false));
         let stops = is_stopped.clone();
         std::thread::spawn(move || {
@@ -312,7 +312,7 @@ mod tests {
         let pid = Pid::from_raw(i32::try_from(child.id()).expect("a process id"));
         let data = PathBuf::from("/nowhere");
         let log = data.join("log");
-        let mut node = NodeProcess { id: 11, child, data, address: String::new(), log };
+        let mut node = DevClusterNodeProcess { id: 11, child, data, address: String::new(), log };
         kill(Pid::this(), Signal::SIGTERM).expect("a signal");
         let ended = node.wait_until_ready(&mut signals);
         assert!(matches!(ended, Err(DevClusterError::Stopped)), "{ended:?}");

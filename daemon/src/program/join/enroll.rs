@@ -8,7 +8,7 @@ use super::pinned_https::{self, PinnedHttpsError, PinnedHttpsRequest};
 use crate::local::ca::{self, CaError};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, chain_from_pem};
 use crate::local::hardening::{self, DataDirLock, StartupHardeningError};
-use crate::local::keys::{self, NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{self, KeyManagementError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, LOG_FOLDER, RaftRecoveryError, SNAPSHOT_FOLDER};
@@ -80,7 +80,7 @@ pub enum ClusterJoinError {
     Lock(#[source] StartupHardeningError),
     /// A key cannot be generated or stored.
     #[error("the keys cannot be created or stored")]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// A certificate cannot be requested or stored.
     #[error("the certificates cannot be requested or stored")]
     Certificates(#[source] CaError),
@@ -327,7 +327,7 @@ fn verify_response(
     if !fits || (state.applied, state.term) != (answer.index, answer.term) {
         return Err(wrong("its snapshot does not hold this node"));
     }
-    let position = LogPosition { index: answer.index, term: answer.term };
+    let position = RaftLogPosition { index: answer.index, term: answer.term };
     let meta = SnapshotMeta { position, membership: raft_membership(&state) };
     let entry = state.config.redacted_value(&State::node_path(node_id)).unwrap_or_default();
     Ok(ValidatedJoinResponse { identity, entry, snapshot, meta })

@@ -7,7 +7,7 @@
 
 use crate::local::cert_parsing::{CertSummary, crypto_provider};
 use crate::local::node_cert_handshake_checks;
-use crate::service::joining::token::CaPin;
+use crate::service::joining::token::PinnedCaFingerprint;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use http::{Method, Request};
@@ -72,7 +72,7 @@ pub struct PinnedHttpsRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
     /// The fingerprint of the CA that must have signed the server's certificate.
-    pub pin: &'a CaPin,
+    pub pin: &'a PinnedCaFingerprint,
     pub method: Method,
     pub path: &'a str,
     /// The header `Authorization`.
@@ -118,7 +118,7 @@ pub async fn post(post: PinnedHttpsRequest<'_>) -> Result<PinnedHttpsResponse, P
 
 async fn connect_pinned_tls(
     address: &str,
-    pin: &CaPin,
+    pin: &PinnedCaFingerprint,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, PinnedHttpsError> {
     let wrong = || PinnedHttpsError::Address(address.to_owned());
     let (host, port) = crate::local::settings::split_host_port(address).ok_or_else(wrong)?;
@@ -147,7 +147,7 @@ async fn connect_pinned_tls(
 /// Verifies the server's certificate chain against the pinned CA.
 #[derive(Debug)]
 struct PinnedCaVerifier {
-    pin: CaPin,
+    pin: PinnedCaFingerprint,
 }
 
 impl ServerCertVerifier for PinnedCaVerifier {
@@ -209,7 +209,7 @@ mod tests {
     use crate::local::ca::tests::{CLUSTER, NOW, Pki};
     use crate::local::cert_parsing::chain_from_pem;
 
-    fn is_accepted(pin: &CaPin, chain: &[CertificateDer<'static>]) -> bool {
+    fn is_accepted(pin: &PinnedCaFingerprint, chain: &[CertificateDer<'static>]) -> bool {
         let name = ServerName::try_from("127.0.0.99").expect("a name");
         let now = UnixTime::since_unix_epoch(Duration::ZERO);
         let pinned = PinnedCaVerifier { pin: pin.clone() };
@@ -221,7 +221,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move { drop(listener.accept().await) });
-        let pin = CaPin::from_fingerprint(&"0".repeat(64)).expect("a pin");
+        let pin = PinnedCaFingerprint::from_fingerprint(&"0".repeat(64)).expect("a pin");
         let error = connect_pinned_tls(&address, &pin).await.expect_err("nobody there");
         assert!(matches!(error, PinnedHttpsError::Connect(..)), "{error:?}");
     }
@@ -234,7 +234,7 @@ mod tests {
             |leaf: &str, ca: &str| chain_from_pem(&format!("{leaf}{ca}"), "cert").expect("a chain");
         let own = chain(&pki.node_certificate(), &pki.ca);
         let fingerprint = CertSummary::from_der(&own[1]).expect("the authority").fingerprint;
-        let pin = CaPin::from_fingerprint(&fingerprint).expect("a pin");
+        let pin = PinnedCaFingerprint::from_fingerprint(&fingerprint).expect("a pin");
         assert!(is_accepted(&pin, &own));
         assert!(
             !is_accepted(&pin, &chain(&other.node_certificate(), &other.ca)),

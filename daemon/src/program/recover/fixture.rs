@@ -6,8 +6,8 @@ use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::raft_proposal::{
-    Body, JobReadsWritesAndOutput, JobSubmission, MarkJobsCommittedProposal, PlannedStateWrite,
-    Proposal, RaftProposalHeader, SingleEntryJobProposal,
+    Body, JobFunctionResult, JobSubmission, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
+    RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
@@ -17,7 +17,9 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{HardState, LogPosition, RaftLogEntry, RaftLogEntryKind, RaftLogWriteBatch};
+use tiebeam_replica::{
+    HardState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch,
+};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 
@@ -41,10 +43,10 @@ pub(crate) async fn init_single_node_dir() -> ScratchFolder {
 pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
     let submission = JobSubmission { master: 12, term: 3, ..fixture::config_set_submission(state) };
     let write = PlannedStateWrite::Set { path: format!("app/n{index}"), value: json!(index) };
-    let plan = JobReadsWritesAndOutput {
+    let plan = JobFunctionResult {
         error: None,
         writes: vec![write],
-        ..JobReadsWritesAndOutput::unsuccessful(1, Outcome::Ok, "")
+        ..JobFunctionResult::unsuccessful(1, Outcome::Ok, "")
     };
     let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };
     let header = RaftProposalHeader { wall: Time(5), elapsed_us: 1, proposer: 12 };
@@ -104,7 +106,7 @@ pub(crate) fn take_snapshot(data: &Path) {
     history.stop().unwrap();
     let state = &replayed.state;
     let membership = Membership::from_voters(state.voters().map(|(_, member)| member.raft_id));
-    let mark = LogPosition { index: state.applied, term: state.term };
+    let mark = RaftLogPosition { index: state.applied, term: state.term };
     let body = tiebeam_core::state_snapshot::encode(state);
     let meta = SnapshotMeta { position: mark, membership };
     snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();

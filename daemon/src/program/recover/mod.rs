@@ -19,12 +19,14 @@ mod tests;
 
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, StartupHardeningError};
-use crate::local::keys::{NodeKeyFilesError, NodeKeys};
+use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
+use crate::program::offline_state::{
+    OfflineLogReplayResult, OfflineRaftStorage, OfflineStateLoadError,
+};
 use confirm::{RecoverConfirmationError, confirm_cluster_name, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
@@ -33,7 +35,7 @@ use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecovery
 use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
-use tiebeam_replica::LogPosition;
+use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError, SNAPSHOT_FOLDER};
@@ -98,7 +100,7 @@ pub enum ClusterRecoveryError {
     Settings(#[source] SettingsError),
     /// The keys cannot be used.
     #[error("the keys cannot be used")]
-    Keys(#[source] NodeKeyFilesError),
+    Keys(#[source] KeyManagementError),
     /// A certificate cannot be issued without the CA's key.
     #[error(
         "this node has no usable key of the cluster's CA: with --new-ca it makes a new one, whose \
@@ -247,7 +249,7 @@ fn finish_recovery(
 /// recovery skips the check, because the interrupted run may have added records.
 fn check_history_against_log(
     data: &Path,
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
     resumed: bool,
 ) -> Result<(), ClusterRecoveryError> {
     let folder = data.join("history");
@@ -292,7 +294,7 @@ fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), Cluste
 fn confirmation_text(
     identity: &Identity,
     offline: &OfflineRaftStorage,
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
 ) -> String {
     let state = &replayed.state;
     let others: Vec<String> = state
@@ -356,7 +358,7 @@ fn build_recovery_params(
 /// replaces those of an interrupted recovery.
 fn rewrite_history_tail(
     data: &Path,
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
     build: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, ClusterRecoveryError>,
 ) -> Result<State, ClusterRecoveryError> {
     let failed = ClusterRecoveryError::History;
@@ -389,7 +391,7 @@ fn rewrite_history_tail(
 fn retention_floor_after_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
-    replayed: &ReplayedState,
+    replayed: &OfflineLogReplayResult,
 ) -> Result<Option<(u64, Hash)>, ClusterRecoveryError> {
     let floor = replayed.state.chain.floor_index.max(1);
     let gaps = history.gaps(floor).into_iter().chain(missing);
@@ -454,7 +456,7 @@ fn write_recovery_snapshot(
     state: &State,
     hook: RecoveryStepHook<'_>,
 ) -> Result<(), ClusterRecoveryError> {
-    let position = LogPosition { index: state.applied, term: state.term };
+    let position = RaftLogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(state);
     snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body)

@@ -199,7 +199,7 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     thread.handle.hide_read_jobs_below(31);
     assert_eq!(thread.history.record(22).unwrap(), None);
     let from = HistoryChainEnds { index: 30, head: hash(30), ..HistoryChainEnds::default() };
-    let replayed = ReplayedState { state: State::default(), from, records: Vec::new() };
+    let replayed = OfflineLogReplayResult { state: State::default(), from, records: Vec::new() };
     let floor =
         retention_floor_after_gaps(&thread.history, thread.opened.missing, &replayed).unwrap();
     assert_eq!(floor, Some((22, hash(21))));

@@ -14,7 +14,7 @@ use subtle::ConstantTimeEq;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY};
 use tiebeam_core::job_declaration::Params;
-use tiebeamd_front::bucket_request::{
+use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, FileBucketHttpOperation, IncomingFileBucketHttpRequest,
 };
 use tiebeamd_front::service_trait::{AuthenticatedCaller, LoginError, RequestCredentials};

@@ -14,7 +14,9 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
-use tiebeamd_front::bucket_request::{BucketEndpointErrorResponse, BucketHttpReply, SILENCE_MAX};
+use tiebeamd_front::bucket_request_types::{
+    BucketEndpointErrorResponse, BucketHttpReply, SILENCE_MAX,
+};
 use tiebeamd_front::http_response::ByteStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files;
-use tiebeamd_front::bucket_request::{
+use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, FileBucketHttpOperation,
     IncomingBucketUploadBody, IncomingFileBucketHttpRequest, SILENCE_MAX,
 };

@@ -22,7 +22,7 @@ use tiebeam_core::bucket_files::{BucketFileValidationError, FILE_BYTES_MAX, File
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
-use tiebeamd_front::bucket_request::{
+use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
 };
 use tiebeamd_front::service_trait::RpcCallContext;

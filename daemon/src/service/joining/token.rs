@@ -16,15 +16,15 @@ const PART_BYTES_MAX: usize = 64;
 
 /// A prefix of the CA certificate's fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CaPin(String);
+pub struct PinnedCaFingerprint(String);
 
-impl CaPin {
+impl PinnedCaFingerprint {
     /// Builds a pin from a hex fingerprint, with or without the `sha256:` prefix. Returns `None` if
     /// the fingerprint is too short or not hex.
-    pub fn from_fingerprint(text: &str) -> Option<CaPin> {
+    pub fn from_fingerprint(text: &str) -> Option<PinnedCaFingerprint> {
         let digits = text.trim_start_matches("sha256:").get(..PIN_DIGITS)?;
         let is_hex = digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        is_hex.then(|| CaPin(digits.to_owned()))
+        is_hex.then(|| PinnedCaFingerprint(digits.to_owned()))
     }
 
     /// Whether a DER certificate has this fingerprint.
@@ -39,7 +39,7 @@ pub struct ParsedJoinToken {
     pub id: String,
     pub secret: Secret<String>,
     /// The fingerprint of the cluster's CA.
-    pub pin: CaPin,
+    pub pin: PinnedCaFingerprint,
 }
 
 impl ParsedJoinToken {
@@ -58,7 +58,7 @@ impl ParsedJoinToken {
         if !is_well_formed || !plain(id) || !plain(secret) {
             return None;
         }
-        let pin = CaPin::from_fingerprint(pin)?;
+        let pin = PinnedCaFingerprint::from_fingerprint(pin)?;
         Some(ParsedJoinToken { id: id.to_owned(), secret: Secret::new(secret.to_owned()), pin })
     }
 
@@ -102,8 +102,9 @@ mod tests {
     #[test]
     fn a_pin_matches_only_its_certificate() {
         let digest = hex(ring::digest::digest(&ring::digest::SHA256, b"der").as_ref());
-        let pin = CaPin::from_fingerprint(&format!("sha256:{digest}")).expect("a pin");
+        let pin =
+            PinnedCaFingerprint::from_fingerprint(&format!("sha256:{digest}")).expect("a pin");
         assert!(pin.matches_certificate(b"der") && !pin.matches_certificate(b"DER"));
-        assert_eq!(CaPin::from_fingerprint("sha256:01"), None);
+        assert_eq!(PinnedCaFingerprint::from_fingerprint("sha256:01"), None);
     }
 }

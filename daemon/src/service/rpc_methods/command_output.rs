@@ -5,7 +5,7 @@ use super::job_lifecycle::audit_job_read;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
 use crate::background::output_replication::replicate::{self, CommandOutputReadError};
 use crate::engine::Engine;
-use crate::pipeline::{job_result_visibility, live_output};
+use crate::pipeline::{job_result_visibility, live_command_output};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -46,13 +46,17 @@ async fn job_output(
         })?,
     };
     if command.result == "open" && record.outcome.is_none() {
-        let piece =
-            live_output::read_chunk(&engine, command.node, (&record.job, &command.name), from)
-                .await;
+        let piece = live_command_output::read_chunk(
+            &engine,
+            command.node,
+            (&record.job, &command.name),
+            from,
+        )
+        .await;
         let silent = || format!("node {}, where the command runs, does not answer", command.node);
         let piece = piece.ok_or_else(|| RpcError::new(ErrorCode::TooBusy, silent()))?;
         let end = from.saturating_add(piece.len() as u64);
-        let next = (piece.len() >= live_output::CHUNK_BYTES).then_some(end);
+        let next = (piece.len() >= live_command_output::CHUNK_BYTES).then_some(end);
         let piece = json!({BASE64_KEY: STANDARD.encode(piece)});
         return Ok(json!({"piece": piece, "next": next, "output_bytes": end, "running": true}));
     }

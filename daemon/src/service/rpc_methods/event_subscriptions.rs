@@ -6,8 +6,8 @@ use super::arguments::RpcArguments;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, wait_until_caller_revoked};
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
+use crate::engine::event_subscriptions::EventSubscriptionCursor;
 use crate::engine::event_subscriptions::POLL_S;
-use crate::engine::event_subscriptions::SubscriberCursor;
 use crate::engine::event_subscriptions::SubscriptionFilter;
 use crate::engine::event_subscriptions::format_cursor;
 use crate::state::job_progress::JobProgressUpdate;
@@ -57,9 +57,9 @@ pub(super) const EVENTS: RpcMethodDeclaration = RpcMethodDeclaration {
 const PAGE_SIZE: usize = 256;
 /// Returns the position at which a new subscription starts: the filter's `since` cursor, or else
 /// the newest event.
-fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
+fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> EventSubscriptionCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
-    SubscriberCursor { cursor, progress_count: engine.metrics.progress.total_update_count() }
+    EventSubscriptionCursor { cursor, progress_count: engine.metrics.progress.total_update_count() }
 }
 
 fn parse_filter(
@@ -90,8 +90,8 @@ fn next_event_page(
     engine: &Engine,
     user: &str,
     filter: &SubscriptionFilter,
-    at: SubscriberCursor,
-) -> (Vec<Value>, SubscriberCursor) {
+    at: EventSubscriptionCursor,
+) -> (Vec<Value>, EventSubscriptionCursor) {
     let page = engine.applied.events_after(at.cursor, PAGE_SIZE);
     let viewer = engine.job_visibility_for_user(user);
     let mut out = Vec::new();
@@ -106,7 +106,7 @@ fn next_event_page(
                 page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
             out.extend(changes.map(Event::to_json));
         }
-        return (out, SubscriberCursor { cursor, ..at });
+        return (out, EventSubscriptionCursor { cursor, ..at });
     }
     // Membership events are public, because everyone may run node_list.
     let is_public = |event: &Event| {
@@ -134,19 +134,19 @@ fn next_event_page(
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
         filter.allows_any_of_job_ids(&[job]) || filter.allows_any_of_job_ids(&ancestors)
     });
-    (out, SubscriberCursor { cursor, progress_count: update_count })
+    (out, EventSubscriptionCursor { cursor, progress_count: update_count })
 }
 
 /// Waits for events and job progress updates that arrive after the watcher was created.
-struct EventAndProgressWatcher {
+struct EventSubscriptionWatcher {
     events: watch::Receiver<(u64, u32)>,
     progress: watch::Receiver<u64>,
 }
 
-impl EventAndProgressWatcher {
-    fn from_now(engine: &Engine) -> EventAndProgressWatcher {
+impl EventSubscriptionWatcher {
+    fn from_now(engine: &Engine) -> EventSubscriptionWatcher {
         let progress = engine.metrics.progress.watch_update_count();
-        EventAndProgressWatcher { events: engine.applied.watch_event_cursor(), progress }
+        EventSubscriptionWatcher { events: engine.applied.watch_event_cursor(), progress }
     }
 
     /// Waits for a new event or progress update. Returns `None` once a sender has closed.
@@ -168,7 +168,7 @@ fn event_stream(
     let at = initial_cursor(&engine, &filter);
     let start = (engine, user, filter, at, VecDeque::<Value>::new());
     Box::pin(stream::unfold(start, |(engine, user, filter, mut at, mut ready)| async move {
-        let mut watcher = EventAndProgressWatcher::from_now(&engine);
+        let mut watcher = EventSubscriptionWatcher::from_now(&engine);
         loop {
             if let Some(event) = ready.pop_front() {
                 return Some((event, (engine, user, filter, at, ready)));
@@ -228,7 +228,7 @@ async fn long_poll_events(
     };
     let _waits = engine.wait_limits.acquire(user)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
-    let mut watcher = EventAndProgressWatcher::from_now(&engine);
+    let mut watcher = EventSubscriptionWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
     let mut found = loop {
         let (found, next) = next_event_page(&engine, user, &filter, at);

@@ -2,7 +2,7 @@
 //! the first page. A filter such as `{stage: executed}` lists only live jobs.
 
 use super::arguments::RpcArguments;
-use super::parent_child_fields::add_parent_fields;
+use super::child_job_fields::add_parent_fields;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
 use crate::engine::Engine;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_jobs::job_subject;
+use tiebeam_jobs::job_affected_resources;
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -225,7 +225,7 @@ fn matches_filter(record: &JobRecord, request: &HistorySearchRequest) -> bool {
 fn is_hidden(record: &JobRecord, listing: JobListingOptions) -> bool {
     listing.hides_child_jobs && record.part_of().is_some()
         || listing.hides_dry_runs && record.mode == Mode::DryRun
-        || listing.hides_bookkeeping && job_subject::is_bookkeeping_job(record)
+        || listing.hides_bookkeeping && job_affected_resources::is_bookkeeping_job(record)
 }
 
 fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOptions) -> Value {
@@ -252,8 +252,8 @@ fn add_unindexed_summary_fields(
     listing: JobListingOptions,
 ) {
     if listing.has_details {
-        job_subject::add_subject_fields(summary, record);
-        if let Some(error) = job_subject::short_error(record) {
+        job_affected_resources::add_subject_fields(summary, record);
+        if let Some(error) = job_affected_resources::short_error(record) {
             summary["error"] = json!(error);
         }
     }

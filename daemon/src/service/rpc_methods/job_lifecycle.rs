@@ -2,13 +2,13 @@
 
 use super::arguments::RpcArguments;
 use super::{
-    RpcLoginRequirement, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
+    RpcLoginRequirement, RpcMethodDeclaration, caller_name, child_job_fields, command_output,
     secret_reveal, wait_until_revoked_or_isolated,
 };
 use crate::cluster::ApplyWaiterCountGuard;
 use crate::engine::Engine;
 use crate::engine::unrecorded_read_results;
-use crate::pipeline::{job_result_visibility, live_output, submit};
+use crate::pipeline::{job_result_visibility, live_command_output, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -399,14 +399,14 @@ async fn job_info(
         info["progress"] = json!({"percent": percent, "text": text});
     }
     if !ended {
-        let live = live_output::job_output_tails(&engine, id).await;
+        let live = live_command_output::job_output_tails(&engine, id).await;
         if !live.is_empty() {
             info["live"] = Value::Object(live);
         }
     }
-    parent_child_fields::add_parent_fields(&mut info, &record);
-    tiebeam_jobs::job_subject::add_subject_fields(&mut info, &record);
-    let children = parent_child_fields::live_child_summaries(&engine, &state, id);
+    child_job_fields::add_parent_fields(&mut info, &record);
+    tiebeam_jobs::job_affected_resources::add_subject_fields(&mut info, &record);
+    let children = child_job_fields::live_child_summaries(&engine, &state, id);
     if !children.is_empty() {
         info["parts"] = json!(children);
     }

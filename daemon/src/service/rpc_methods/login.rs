@@ -5,7 +5,7 @@ use super::arguments::RpcArguments;
 use super::{RpcLoginRequirement, RpcMethodDeclaration};
 use crate::auth;
 use crate::auth::bearer_token::BearerTokenClaims;
-use crate::background::membership::key_rotation;
+use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
 use crate::local::secret_wrapper::Secret;
 use crate::pipeline::submit::{self, format_request_source};
@@ -95,7 +95,7 @@ async fn user_login(
         Err(_) => return Err(invalid_login_error()),
     };
     crate::engine::login_validity::store_rehashed_password(&engine, &login).await;
-    key_rotation::wait_for_key_rotation_end(&engine).await;
+    cluster_key_rotation::wait_for_key_rotation_end(&engine).await;
     let default_s =
         general_settings::integer_setting(&engine.applied.state().config, "login", "token_ttl_s");
     let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_s)));

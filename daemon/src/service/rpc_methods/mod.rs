@@ -4,6 +4,7 @@
 //! here and a row to the security table in the tests. The tests fail without that second row.
 
 pub mod arguments;
+mod child_job_fields;
 mod command_output;
 mod event_subscriptions;
 mod job_catalogue;
@@ -11,7 +12,6 @@ mod job_history;
 mod job_lifecycle;
 mod login;
 pub mod openrpc_document;
-mod parent_child_fields;
 mod secret_reveal;
 mod web_console;
 

@@ -5,7 +5,7 @@ use super::arguments::RpcArguments;
 use super::{RpcLoginRequirement, RpcMethodDeclaration};
 use crate::background::certificates::served_certificate;
 use crate::engine::Engine;
-use crate::engine::login_codes::LoginOrDownloadCodeGrant;
+use crate::engine::one_time_browser_codes::OneTimeCodeGrant;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
@@ -92,8 +92,7 @@ fn issue_console_code(
     };
     let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
-    let code =
-        engine.codes.issue(LoginOrDownloadCodeGrant { call, output }).ok_or_else(too_many)?;
+    let code = engine.codes.issue(OneTimeCodeGrant { call, output }).ok_or_else(too_many)?;
     let certificate = &served_certificate::describe_certificates(engine)["clients"];
     let url = format!("{base}/console/{url_prefix}{code}");
     Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))

@@ -40,7 +40,7 @@ impl RaftThread {
 
     /// Passes the withheld snapshot message to the raft node once the snapshot is downloaded. The
     /// node may ignore the message if it has caught up from the log or follows another leader.
-    pub(super) fn on_snapshot_fetched(&mut self, position: LogPosition, state: Box<State>) {
+    pub(super) fn on_snapshot_fetched(&mut self, position: RaftLogPosition, state: Box<State>) {
         let Some(offer) = self.offer.take_if(|offer| offer.position == position) else { return };
         self.fetched = Some(state);
         let message = RaftNodeInput::Message { from: offer.from, bytes: offer.message };
@@ -52,7 +52,7 @@ impl RaftThread {
 
     /// Installs the downloaded snapshot. The raft node's next write batch resets the log to start
     /// after the snapshot.
-    pub(super) fn install_snapshot(&mut self, position: LogPosition) {
+    pub(super) fn install_snapshot(&mut self, position: RaftLogPosition) {
         let Some(state) = self.fetched.take() else {
             let why = std::io::Error::other(format!("{position:?}"));
             exit_fatally("raft took a snapshot that is not here", &why);

@@ -4,7 +4,7 @@
 use super::*;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, channel, sync_channel};
-use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader, RaiseFeatureLevel};
+use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader, RaiseFeatureLevelProposal};
 use tiebeam_proto::time::Time;
 use tiebeam_replica::membership::RaftMemberChange;
 use tiebeam_replica::raft_node::RaftNodeSettings;
@@ -16,7 +16,7 @@ use tiebeam_replica::{HardState, RaftLogWriteBatch};
 #[derive(Default)]
 struct RecordingOutbox {
     sent: Mutex<Vec<Vec<u8>>>,
-    wanted: Mutex<Option<LogPosition>>,
+    wanted: Mutex<Option<RaftLogPosition>>,
 }
 
 impl RaftPeerSender for RecordingOutbox {
@@ -27,7 +27,7 @@ impl RaftPeerSender for RecordingOutbox {
         true
     }
 
-    fn fetch_snapshot(&self, mark: LogPosition) {
+    fn fetch_snapshot(&self, mark: RaftLogPosition) {
         *self.wanted.lock().unwrap() = Some(mark);
     }
 
@@ -52,9 +52,9 @@ struct LeaderLearnerPair {
 const LEADER: u64 = 11 << 16 | 1;
 const LEARNER: u64 = 12 << 16 | 1;
 /// Position of the leader's snapshot, where its log begins.
-const SNAPSHOT: LogPosition = LogPosition { index: 50, term: 2 };
+const SNAPSHOT: RaftLogPosition = RaftLogPosition { index: 50, term: 2 };
 
-fn node(own: u64, mark: LogPosition) -> RaftNode {
+fn node(own: u64, mark: RaftLogPosition) -> RaftNode {
     let membership = Membership { voters: [LEADER].into(), learners: [LEARNER].into() };
     let start = RaftNodeStartState {
         snapshot: SnapshotMeta { position: mark, membership },
@@ -70,7 +70,7 @@ impl LeaderLearnerPair {
         let ((to_log, for_log), (to_apply, for_apply)) = (channel(), sync_channel(64));
         let (role, _) = watch::channel(RaftLeadershipView::default());
         let outbox = Arc::new(RecordingOutbox::default());
-        let first = LogPosition { index: 1, term: 1 };
+        let first = RaftLogPosition { index: 1, term: 1 };
         let knobs = RaftThreadStartupState {
             tick: Duration::from_millis(100),
             floor: first.index,
@@ -164,7 +164,7 @@ impl LeaderLearnerPair {
     }
 
     /// Exchanges messages until the learner requests the leader's snapshot.
-    fn run_until_offer(&mut self) -> LogPosition {
+    fn run_until_offer(&mut self) -> RaftLogPosition {
         for _ in 0..50 {
             self.step_leader(RaftNodeInput::Tick);
             if let Some(mark) = *self.outbox.wanted.lock().unwrap() {
@@ -191,7 +191,7 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     assert!(pair.flush_log().is_empty(), "nothing reaches the log while the snapshot is fetched");
     assert!(pair.for_apply.try_recv().is_err(), "and nothing reaches State");
 
-    let other = LogPosition { index: SNAPSHOT.index - 1, ..SNAPSHOT };
+    let other = RaftLogPosition { index: SNAPSHOT.index - 1, ..SNAPSHOT };
     let state = || Box::new(State { applied: SNAPSHOT.index, ..State::default() });
     pair.step_thread(RaftThreadMessage::Fetched { position: other, state: state() });
     assert!(pair.flush_log().is_empty(), "another snapshot is not the one");
@@ -269,7 +269,7 @@ fn a_slow_snapshot_fetch_does_not_block_offers_to_other_members() {
 fn new_snapshots_do_not_compact_entries_that_a_lagging_member_needs() {
     let mut pair = LeaderLearnerPair::new();
     pair.drive_leader();
-    let held = DurableHistoryRange { from: 0, to: u64::MAX };
+    let held = DurableJobHistoryRange { from: 0, to: u64::MAX };
     pair.step_thread(RaftThreadMessage::DurableRanges([(LEADER, held), (LEARNER, held)].into()));
     for ticket in 1..=2 {
         pair.thread.node.receive_input(RaftNodeInput::Propose { ticket, payload: "one".into() });
@@ -326,7 +326,7 @@ fn an_impossible_conf_change_is_reported_as_stale() {
     let propose = |pair: &mut LeaderLearnerPair, change, payload: Vec<u8>| {
         let (reply, mut answer) = oneshot::channel();
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 0, proposer: 11 };
-        let body = Body::Raise(RaiseFeatureLevel { level: 1 });
+        let body = Body::Raise(RaiseFeatureLevelProposal { level: 1 });
         let proposal = Arc::new(Proposal { header, body });
         let proposed = PendingProposal { payload, proposal, reply, change };
         pair.step_thread(RaftThreadMessage::Request(LocalRaftRequest::Propose(Box::new(proposed))));

@@ -14,8 +14,8 @@
 pub mod job_references;
 
 use crate::durable_file::{self, DurableFileWriteError};
-use crate::incoming_file::{IncomingFile, digest_of};
-use crate::keyed_limiter::{KeyedPermit, OneTaskPerKeyLimiter};
+use crate::incoming_file::{HashingTempFile, digest_of};
+use crate::keyed_concurrency_limiter::{KeyedLimiterGuard, OneTaskPerKeyLimiter};
 use job_references::JobsReferencingBlob;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -69,7 +69,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> B
 
 /// The blob store of a data directory. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct BlobStore {
+pub struct CommandOutputBlobStore {
     folder: PathBuf,
     shared: Arc<BlobStoreState>,
     fetch_limit: Arc<OneTaskPerKeyLimiter>,
@@ -89,17 +89,17 @@ pub fn is_digest(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-impl BlobStore {
+impl CommandOutputBlobStore {
     /// Creates the store for `<data>/blobs`. Create only one store per directory and clone it,
     /// because the clones share a lock.
-    pub fn new(data: &Path) -> BlobStore {
+    pub fn new(data: &Path) -> CommandOutputBlobStore {
         let fetch_limit = OneTaskPerKeyLimiter::new(FETCHES_MAX);
-        BlobStore { folder: data.join("blobs"), shared: Arc::default(), fetch_limit }
+        CommandOutputBlobStore { folder: data.join("blobs"), shared: Arc::default(), fetch_limit }
     }
 
     /// Waits until no other task is fetching this blob and fewer than `FETCHES_MAX` fetches are
     /// running.
-    pub async fn acquire_fetch_permit(&self, digest: &str) -> KeyedPermit {
+    pub async fn acquire_fetch_permit(&self, digest: &str) -> KeyedLimiterGuard {
         self.fetch_limit.acquire(digest).await
     }
 
@@ -359,8 +359,8 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn begin_receive(&self) -> Result<IncomingFile, BlobError> {
-        IncomingFile::create_in(&self.folder).map_err(io_error("make a file in", &self.folder))
+    pub fn begin_receive(&self) -> Result<HashingTempFile, BlobError> {
+        HashingTempFile::create_in(&self.folder).map_err(io_error("make a file in", &self.folder))
     }
 
     /// Verifies the digest, stores the references, and then gives the blob its final name.
@@ -369,7 +369,7 @@ impl BlobStore {
     /// The content does not match the digest, or the disk failed.
     pub fn verify_and_commit(
         &self,
-        incoming: IncomingFile,
+        incoming: HashingTempFile,
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<(), BlobError> {
@@ -405,7 +405,7 @@ mod tests {
     fn a_blob_is_stored_only_if_its_digest_matches() {
         let folder = ScratchFolder::new();
         fs::create_dir(folder.path().join("blobs")).unwrap();
-        let blobs = BlobStore::new(folder.path());
+        let blobs = CommandOutputBlobStore::new(folder.path());
         let content = vec![7; PIECE_BYTES + 5];
         let digest = digest_of(&content);
         let mut corrupt = blobs.begin_receive().unwrap();
@@ -438,14 +438,14 @@ mod tests {
         assert!(blobs.remove_if_corrupt(&digest).unwrap() && blobs.blob_size(&digest).is_none());
     }
 
-    fn store() -> (ScratchFolder, BlobStore) {
+    fn store() -> (ScratchFolder, CommandOutputBlobStore) {
         let folder = ScratchFolder::new();
         fs::create_dir(folder.path().join("blobs")).unwrap();
-        let blobs = BlobStore::new(folder.path());
+        let blobs = CommandOutputBlobStore::new(folder.path());
         (folder, blobs)
     }
 
-    fn receive(blobs: &BlobStore, bytes: &[u8], refs: &JobsReferencingBlob) -> String {
+    fn receive(blobs: &CommandOutputBlobStore, bytes: &[u8], refs: &JobsReferencingBlob) -> String {
         let digest = digest_of(bytes);
         let mut incoming = blobs.begin_receive().unwrap();
         incoming.append(bytes).unwrap();
@@ -540,7 +540,7 @@ mod tests {
     #[test]
     fn invalid_digests_are_rejected() {
         let folder = ScratchFolder::new();
-        let blobs = BlobStore::new(folder.path());
+        let blobs = CommandOutputBlobStore::new(folder.path());
         let upper = "AB".repeat(32);
         for name in ["", "..", "../identity", "/etc/passwd", "ab", upper.as_str()] {
             assert!(matches!(blobs.read_chunk(name, 0), Err(BlobError::InvalidDigest)), "{name}");

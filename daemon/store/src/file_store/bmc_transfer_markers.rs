@@ -4,7 +4,7 @@
 //! closes a transfer writes `closed` first and then reads the other markers. At least one side
 //! therefore sees the other, and no lock is needed.
 
-use super::{FirmwareAndBucketFileStore, is_older_than, read_dir_ignoring_errors};
+use super::{ContentAddressedFileStore, is_older_than, read_dir_ignoring_errors};
 use crate::durable_file::sync_folder_io;
 use std::fs::{self, File};
 use std::io;
@@ -17,7 +17,7 @@ pub(super) const FOLDER: &str = "given";
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]
-pub enum ImageTransferMarkerKind {
+pub enum FirmwareTransferMarkerKind {
     /// The transfer has started to send bytes.
     Asked,
     /// The transfer has reached the end of the file and is sending the last byte.
@@ -26,8 +26,8 @@ pub enum ImageTransferMarkerKind {
     Closed,
 }
 
-impl FirmwareAndBucketFileStore {
-    fn transfer_mark_path(&self, attempt: &str, mark: ImageTransferMarkerKind) -> PathBuf {
+impl ContentAddressedFileStore {
+    fn transfer_mark_path(&self, attempt: &str, mark: FirmwareTransferMarkerKind) -> PathBuf {
         self.folder.join(FOLDER).join(format!("{attempt}.{mark:?}").to_lowercase())
     }
 
@@ -36,7 +36,7 @@ impl FirmwareAndBucketFileStore {
     pub fn write_transfer_mark(
         &self,
         attempt: &str,
-        mark: ImageTransferMarkerKind,
+        mark: FirmwareTransferMarkerKind,
     ) -> io::Result<()> {
         let given = self.folder.join(FOLDER);
         if !given.exists() {
@@ -49,7 +49,7 @@ impl FirmwareAndBucketFileStore {
     pub fn has_transfer_mark(
         &self,
         attempt: &str,
-        mark: ImageTransferMarkerKind,
+        mark: FirmwareTransferMarkerKind,
     ) -> io::Result<bool> {
         self.transfer_mark_path(attempt, mark).try_exists()
     }

@@ -4,13 +4,13 @@
 mod bmc_transfer_markers;
 mod digest_check_cache;
 
-pub use bmc_transfer_markers::ImageTransferMarkerKind;
+pub use bmc_transfer_markers::FirmwareTransferMarkerKind;
 pub use digest_check_cache::FileDigestCheckCache;
 
 use crate::blobs::is_digest;
 use crate::crash_point::crash_point;
 use crate::durable_file::{ensure_dir, sync_folder_io};
-use crate::incoming_file::{IncomingFile, digest_of};
+use crate::incoming_file::{HashingTempFile, digest_of};
 use std::collections::BTreeMap;
 use std::fs::{self, DirEntry, File};
 use std::io;
@@ -26,7 +26,7 @@ const INCOMING: &str = "incoming";
 /// This node's content-addressed store of firmware images and bucket files. Every method does
 /// blocking I/O.
 #[derive(Debug)]
-pub struct FirmwareAndBucketFileStore {
+pub struct ContentAddressedFileStore {
     folder: PathBuf,
     pub verified: FileDigestCheckCache,
     /// The time since which each directory entry has been unreferenced.
@@ -61,10 +61,10 @@ fn is_older_than(since: SystemTime, age: Duration, now: SystemTime) -> bool {
     now.duration_since(since).is_ok_and(|elapsed| elapsed > age)
 }
 
-impl FirmwareAndBucketFileStore {
+impl ContentAddressedFileStore {
     /// Creates the store under a data directory. Its own directory is created with the first file.
-    pub fn new(data: &Path) -> FirmwareAndBucketFileStore {
-        FirmwareAndBucketFileStore {
+    pub fn new(data: &Path) -> ContentAddressedFileStore {
+        ContentAddressedFileStore {
             folder: data.join(FOLDER),
             verified: FileDigestCheckCache::default(),
             unreferenced_since: Mutex::default(),
@@ -99,18 +99,18 @@ impl FirmwareAndBucketFileStore {
         file.sync_all().and_then(|()| self.rename_into_store(&from, digest.to_owned())).map(drop)
     }
 
-    pub fn begin_receive(&self) -> io::Result<IncomingFile> {
+    pub fn begin_receive(&self) -> io::Result<HashingTempFile> {
         let incoming = self.folder.join(INCOMING);
         if !incoming.is_dir() {
             ensure_dir(&self.folder, 0o700).map_err(|error| error.source)?;
             ensure_dir(&incoming, 0o700).map_err(|error| error.source)?;
         }
-        IncomingFile::create_in(&incoming)
+        HashingTempFile::create_in(&incoming)
     }
 
     /// Syncs a received file and renames it into the store, with the SHA-256 of its content as its
     /// name.
-    pub fn commit(&self, incoming: IncomingFile) -> io::Result<FileStoreCommitReceipt> {
+    pub fn commit(&self, incoming: HashingTempFile) -> io::Result<FileStoreCommitReceipt> {
         incoming.sync()?;
         crash_point("file.store.before");
         self.rename_into_store(incoming.path(), incoming.digest())
@@ -235,8 +235,8 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn store_with_one_file(folder: &ScratchFolder) -> (FirmwareAndBucketFileStore, String) {
-        let store = FirmwareAndBucketFileStore::new(folder.path());
+    fn store_with_one_file(folder: &ScratchFolder) -> (ContentAddressedFileStore, String) {
+        let store = ContentAddressedFileStore::new(folder.path());
         let digest = digest_of(&b"image"[..]).unwrap();
         let staging = store.create_staging_dir("a").unwrap();
         fs::write(staging.0.join(&digest), "other").unwrap();

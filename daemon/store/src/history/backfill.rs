@@ -20,14 +20,14 @@
 //! appends to other segments. A failure is reported and leaves the gap open, but does not stop the
 //! node.
 
+use super::backfill_batch_format::HistoryBackfillBatch;
 use super::block_format::{
     HEADER_BYTES, HistoryBlockHeader, HistoryBlockRecord, HistoryRecordBlock, ZSTD_LEVEL,
 };
 use super::lookup::HistorySharedState;
-use super::record_transfer_format::HistoryBackfillBatch;
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path,
+    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, segment_path,
 };
 use super::segment_set::HistorySegmentSet;
 use super::segment_writer::{list_folder, remove_if_exists};
@@ -343,7 +343,7 @@ impl FetchedBackfillBatches {
             return self.discard_batches();
         };
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
-        let extent = HistorySegmentExtent {
+        let extent = HistorySegmentMetadata {
             previous: oldest.previous,
             last: newest.last,
             head: newest.head,

@@ -5,7 +5,7 @@
 //! unsealed block is in the hot index. A sealed segment's index file has one summary for about
 //! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use std::collections::BTreeMap;
 use tiebeam_proto::{Kind, Outcome};
 
@@ -115,9 +115,7 @@ pub(super) fn encode_summary<'a>(
         let ended = fact.end_time_by_master_clock();
         times = (times.0.min(ended), times.1.max(ended));
         rows.push(encode_flags(fact));
-        if let HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) =
-            fact.subject
-        {
+        if let HistoryRecordType::Job(id) | HistoryRecordType::Addendum(id) = fact.subject {
             put_varint(&mut rows, u64::from(id.node));
             put_zigzag_varint(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
@@ -197,13 +195,13 @@ impl<'a> HistoryBlockSummary<'a> {
         let revision = reader.read_varint()?.checked_sub(1);
         let note = std::str::from_utf8(reader.read_length_prefixed()?).ok()?.to_owned();
         let subject = match flags & 3 {
-            0 => HistoryRecordKindAndJob::Job(id),
-            1 => HistoryRecordKindAndJob::Addendum(id),
-            2 => HistoryRecordKindAndJob::Audit,
-            _ if flags >> 2 & 3 == 0 => HistoryRecordKindAndJob::Tree,
-            _ => HistoryRecordKindAndJob::Other,
+            0 => HistoryRecordType::Job(id),
+            1 => HistoryRecordType::Addendum(id),
+            2 => HistoryRecordType::Audit,
+            _ if flags >> 2 & 3 == 0 => HistoryRecordType::Tree,
+            _ => HistoryRecordType::Other,
         };
-        let (name, event) = if subject == HistoryRecordKindAndJob::Other {
+        let (name, event) = if subject == HistoryRecordType::Other {
             (String::new(), name)
         } else {
             (name, String::new())
@@ -234,17 +232,17 @@ impl<'a> HistoryBlockSummary<'a> {
 /// Packs a record's subject type, job kind, outcome and committed flag into one byte.
 fn encode_flags(facts: &HistoryRecordIndexFields) -> u8 {
     let subject = match facts.subject {
-        HistoryRecordKindAndJob::Job(_) => 0,
-        HistoryRecordKindAndJob::Addendum(_) => 1,
-        HistoryRecordKindAndJob::Audit => 2,
-        HistoryRecordKindAndJob::Tree | HistoryRecordKindAndJob::Other => 3,
+        HistoryRecordType::Job(_) => 0,
+        HistoryRecordType::Addendum(_) => 1,
+        HistoryRecordType::Audit => 2,
+        HistoryRecordType::Tree | HistoryRecordType::Other => 3,
     };
     // The two bits for the job kind are unused in `Tree` and `Other` records, which are not jobs.
     // These two record types have the same type code, so the bits tell them apart: 0 for `Tree` and
     // 3 for `Other`.
     let kind = match facts.kind {
-        _ if facts.subject == HistoryRecordKindAndJob::Tree => 0,
-        _ if facts.subject == HistoryRecordKindAndJob::Other => 3,
+        _ if facts.subject == HistoryRecordType::Tree => 0,
+        _ if facts.subject == HistoryRecordType::Other => 3,
         Some(Kind::Read) => 0,
         Some(Kind::Modify) => 1,
         Some(Kind::Act) => 2,
@@ -265,9 +263,9 @@ mod tests {
             let id = JobId { node: 11, sequence: u64::MAX - at as u64 * 3 };
             facts.push(HistoryRecordIndexFields {
                 subject: if at == 3 {
-                    HistoryRecordKindAndJob::Addendum(id)
+                    HistoryRecordType::Addendum(id)
                 } else {
-                    HistoryRecordKindAndJob::Job(id)
+                    HistoryRecordType::Job(id)
                 },
                 kind: [None, Some(Kind::Read), Some(Kind::Modify), Some(Kind::Act)][at % 4],
                 outcome: Some(outcome).filter(|_| at != 5),
@@ -283,11 +281,11 @@ mod tests {
             });
         }
         facts.push(HistoryRecordIndexFields {
-            subject: HistoryRecordKindAndJob::Audit,
+            subject: HistoryRecordType::Audit,
             ..HistoryRecordIndexFields::default()
         });
         facts.push(HistoryRecordIndexFields {
-            subject: HistoryRecordKindAndJob::Tree,
+            subject: HistoryRecordType::Tree,
             ..HistoryRecordIndexFields::default()
         });
         facts.push(HistoryRecordIndexFields {

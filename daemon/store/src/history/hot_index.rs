@@ -62,9 +62,9 @@ pub struct HotIndexWriteBatch {
 pub type IndexRow = (Vec<u8>, Vec<u8>);
 
 /// A sorted map of small rows that survives a restart.
-pub trait HistoryKeyValueIndex: Send + Sync {
+pub trait HotIndexStore: Send + Sync {
     /// Writes a batch atomically. The batch is durable after the next
-    /// [`HistoryKeyValueIndex::sync`].
+    /// [`HotIndexStore::sync`].
     ///
     /// # Errors
     /// Fails if the storage engine fails.
@@ -153,7 +153,7 @@ fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, HotIndexE
 }
 
 /// Drops a failed index, catching any panic of the storage engine while it closes.
-pub(super) fn drop_failed_index(index: Box<dyn HistoryKeyValueIndex>) {
+pub(super) fn drop_failed_index(index: Box<dyn HotIndexStore>) {
     if catch_unwind(AssertUnwindSafe(|| drop(index))).is_err() {
         tracing::warn!("the hot index panicked when it was closed");
     }
@@ -164,7 +164,7 @@ fn sync_path(path: &Path) -> Result<(), HotIndexError> {
     synced.map_err(|error| HotIndexError::Sync(path.to_owned(), error))
 }
 
-impl HistoryKeyValueIndex for SledHotIndex {
+impl HotIndexStore for SledHotIndex {
     fn write(&self, batch: HotIndexWriteBatch) -> Result<(), HotIndexError> {
         let mut rows = sled::Batch::default();
         batch.removes.into_iter().for_each(|key| rows.remove(key));

@@ -10,10 +10,10 @@ use super::HistoryError;
 use super::block_format::HistoryRecordBlock;
 use super::block_summary::{self, HistoryBlockSummary};
 use super::hot_index::{
-    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, HotIndexWriteBatch, SledHotIndex,
-    addendum_key, block_summary_key, decode_slot_row, encode_slot_row, trailing_u64, watermark_key,
+    HotIndexError, HotIndexRowSlot, HotIndexStore, HotIndexWriteBatch, SledHotIndex, addendum_key,
+    block_summary_key, decode_slot_row, encode_slot_row, trailing_u64, watermark_key,
 };
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use super::segment_index_writer;
 use super::segment_reader::HistorySegment;
 use super::segment_writer::HistorySegmentWriter;
@@ -30,7 +30,7 @@ const FROM: &str = "history.from";
 
 /// The hot index, together with the first record that it covers.
 pub(super) struct OpenedHotIndex {
-    pub(super) index: Box<dyn HistoryKeyValueIndex>,
+    pub(super) index: Box<dyn HotIndexStore>,
     /// The oldest record that is in the hot index.
     pub(super) from: u64,
     /// The reason for a rebuild, if there was one.
@@ -167,7 +167,7 @@ impl OpenedHotIndex {
             for slot in job_and_revision_slots(fields) {
                 shared_rows.entry(slot.key).or_default().insert(slot.low, index);
             }
-            if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
+            if let HistoryRecordType::Addendum(id) = fields.subject {
                 batch.puts.push((addendum_key(id, index), Vec::new()));
             }
         }
@@ -213,7 +213,7 @@ impl OpenedHotIndex {
             let fields = summary.decode_rows().ok_or(HotIndexError::CorruptRow)?;
             for (index, fields) in (summary.first..).zip(&fields) {
                 shared.extend(job_and_revision_slots(fields).map(|shared| shared.key));
-                if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
+                if let HistoryRecordType::Addendum(id) = fields.subject {
                     batch.removes.push(addendum_key(id, index));
                 }
             }

@@ -47,7 +47,7 @@ impl std::fmt::Display for JobId {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum HistoryRecordKindAndJob {
+pub enum HistoryRecordType {
     /// The record of this job.
     Job(JobId),
     /// A late addition (addendum) to the record of this finished job.
@@ -64,7 +64,7 @@ pub enum HistoryRecordKindAndJob {
 /// The fields of a record that searches match and listings show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryRecordIndexFields {
-    pub subject: HistoryRecordKindAndJob,
+    pub subject: HistoryRecordType,
     pub kind: Option<Kind>,
     pub outcome: Option<Outcome>,
     /// True if the job's last stage is `committed`, false if it is `finished`.
@@ -98,7 +98,7 @@ struct ParsedHistoryRecordFields {
     audit: Option<String>,
     event: Option<String>,
     clock_offset_us: Option<i64>,
-    tree: Option<ConfigHistoryRecordRevision>,
+    tree: Option<IndexedConfigTreeFields>,
     name: Option<String>,
     user: Option<String>,
     reason: Option<String>,
@@ -106,21 +106,21 @@ struct ParsedHistoryRecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<JobRecordSchedulingMaster>,
+    scheduling: Option<IndexedJobSchedulingFields>,
     stages: Option<JobStageTimes>,
     #[serde(default)]
-    commands: Vec<IndexedJobCommandNodeId>,
+    commands: Vec<IndexedJobCommandFields>,
     result: Option<IndexedJobResultFields>,
     time: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct ConfigHistoryRecordRevision {
+struct IndexedConfigTreeFields {
     revision: u64,
 }
 
 #[derive(Deserialize)]
-struct JobRecordSchedulingMaster {
+struct IndexedJobSchedulingFields {
     master: u32,
 }
 
@@ -132,7 +132,7 @@ struct JobStageTimes {
 }
 
 #[derive(Deserialize)]
-struct IndexedJobCommandNodeId {
+struct IndexedJobCommandFields {
     node: u32,
 }
 
@@ -169,7 +169,7 @@ impl HistoryRecordIndexFields {
         nodes.dedup();
         HistoryRecordIndexFields {
             subject: match &parsed.tree {
-                Some(_) => HistoryRecordKindAndJob::Tree,
+                Some(_) => HistoryRecordType::Tree,
                 None => {
                     let job = parsed.job.as_deref();
                     let addendum = parsed.addendum.as_deref();
@@ -231,8 +231,8 @@ impl HistoryRecordIndexFields {
     /// name, or `PRUNED` if the record's content was deleted.
     pub(super) fn job_or_event_name(&self) -> &str {
         match self.subject {
-            HistoryRecordKindAndJob::Other if self.kind == Some(Kind::Read) => PRUNED,
-            HistoryRecordKindAndJob::Other => &self.event,
+            HistoryRecordType::Other if self.kind == Some(Kind::Read) => PRUNED,
+            HistoryRecordType::Other => &self.event,
             _ => &self.name,
         }
     }
@@ -240,17 +240,17 @@ impl HistoryRecordIndexFields {
     /// Whether the record may be an event. Older daemon versions did not index event names, so an
     /// event cannot always be told from a record of an unknown type.
     pub(super) fn may_be_event(&self) -> bool {
-        self.subject == HistoryRecordKindAndJob::Other && self.job_or_event_name() != PRUNED
+        self.subject == HistoryRecordType::Other && self.job_or_event_name() != PRUNED
     }
 
     /// The job's id, if this is a job record.
     pub fn job_id(&self) -> Option<JobId> {
         match self.subject {
-            HistoryRecordKindAndJob::Job(id) => Some(id),
-            HistoryRecordKindAndJob::Addendum(_)
-            | HistoryRecordKindAndJob::Audit
-            | HistoryRecordKindAndJob::Tree
-            | HistoryRecordKindAndJob::Other => None,
+            HistoryRecordType::Job(id) => Some(id),
+            HistoryRecordType::Addendum(_)
+            | HistoryRecordType::Audit
+            | HistoryRecordType::Tree
+            | HistoryRecordType::Other => None,
         }
     }
 
@@ -274,10 +274,8 @@ impl HistoryRecordIndexFields {
     /// The job's id, if this is a job record or an addendum.
     pub fn job_or_addendum_id(&self) -> Option<JobId> {
         match self.subject {
-            HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) => Some(id),
-            HistoryRecordKindAndJob::Audit
-            | HistoryRecordKindAndJob::Tree
-            | HistoryRecordKindAndJob::Other => None,
+            HistoryRecordType::Job(id) | HistoryRecordType::Addendum(id) => Some(id),
+            HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => None,
         }
     }
 
@@ -290,10 +288,10 @@ impl HistoryRecordIndexFields {
     /// The `kind` of the record's line in `chain.jsonl`.
     pub fn chain_line_kind(&self) -> &'static str {
         match self.subject {
-            HistoryRecordKindAndJob::Addendum(_) => "addendum",
-            HistoryRecordKindAndJob::Audit => "audit",
-            HistoryRecordKindAndJob::Tree => "tree",
-            HistoryRecordKindAndJob::Job(_) | HistoryRecordKindAndJob::Other => {
+            HistoryRecordType::Addendum(_) => "addendum",
+            HistoryRecordType::Audit => "audit",
+            HistoryRecordType::Tree => "tree",
+            HistoryRecordType::Job(_) | HistoryRecordType::Other => {
                 self.kind.map_or("unknown", Kind::name)
             }
         }
@@ -311,14 +309,12 @@ impl HistoryRecordIndexFields {
         put("index", json!(index));
         put("kind", json!(self.chain_line_kind()));
         match self.subject {
-            HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) => {
+            HistoryRecordType::Job(id) | HistoryRecordType::Addendum(id) => {
                 put("job", json!(id.to_string()))
             }
-            HistoryRecordKindAndJob::Audit
-            | HistoryRecordKindAndJob::Tree
-            | HistoryRecordKindAndJob::Other => {}
+            HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => {}
         }
-        let audit = self.subject == HistoryRecordKindAndJob::Audit;
+        let audit = self.subject == HistoryRecordType::Audit;
         put(if audit { "audit" } else { "name" }, json!(self.name));
         put("user", json!(self.user));
         put("outcome", json!(self.outcome));
@@ -337,16 +333,12 @@ impl HistoryRecordIndexFields {
     }
 }
 
-fn classify_record(
-    job: Option<&str>,
-    addendum: Option<&str>,
-    audit: bool,
-) -> HistoryRecordKindAndJob {
+fn classify_record(job: Option<&str>, addendum: Option<&str>, audit: bool) -> HistoryRecordType {
     match (job.and_then(JobId::parse), addendum.and_then(JobId::parse)) {
-        (Some(id), _) => HistoryRecordKindAndJob::Job(id),
-        (None, Some(id)) => HistoryRecordKindAndJob::Addendum(id),
-        (None, None) if audit => HistoryRecordKindAndJob::Audit,
-        (None, None) => HistoryRecordKindAndJob::Other,
+        (Some(id), _) => HistoryRecordType::Job(id),
+        (None, Some(id)) => HistoryRecordType::Addendum(id),
+        (None, None) if audit => HistoryRecordType::Audit,
+        (None, None) => HistoryRecordType::Other,
     }
 }
 
@@ -390,14 +382,11 @@ mod tests {
         );
         assert_eq!(
             HistoryRecordIndexFields::from_json(b"{\"name\":7}").subject,
-            HistoryRecordKindAndJob::Other
+            HistoryRecordType::Other
         );
         let long = format!("{{\"addendum\":\"1.2\",\"note\":\"{}\"}}", "é".repeat(100));
         let fields = HistoryRecordIndexFields::from_json(long.as_bytes());
-        assert_eq!(
-            fields.subject,
-            HistoryRecordKindAndJob::Addendum(JobId { node: 1, sequence: 2 })
-        );
+        assert_eq!(fields.subject, HistoryRecordType::Addendum(JobId { node: 1, sequence: 2 }));
         assert_eq!(fields.note.len(), 120);
     }
 }

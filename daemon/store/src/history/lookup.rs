@@ -9,8 +9,8 @@
 use super::HistoryError;
 use super::backfill::FetchedBackfillBatches;
 use super::hot_index::{
-    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key,
-    decode_slot_row, revision_from_row_slot, trailing_u64, watermark_key,
+    HotIndexError, HotIndexRowSlot as SharedRow, HotIndexStore, addendum_key, decode_slot_row,
+    revision_from_row_slot, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
 use super::index_fields::{HistoryRecordIndexFields, JobId};
@@ -94,7 +94,7 @@ pub struct History {
 
 /// A page of records that created revisions, newest first.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RevisionRecordPage {
+pub struct ConfigRevisionHistoryPage {
     /// The records, each with the revision that it created.
     pub records: Vec<(u64, Archived)>,
     /// The first revision of the next page, or `None` on the last page.
@@ -104,11 +104,11 @@ pub struct RevisionRecordPage {
 #[derive(Deserialize)]
 struct RecordChangedPaths {
     #[serde(default)]
-    change: Vec<ChangedPathField>,
+    change: Vec<ConfigChangePathView>,
 }
 
 #[derive(Deserialize)]
-struct ChangedPathField {
+struct ConfigChangePathView {
     path: String,
 }
 
@@ -119,7 +119,7 @@ impl History {
 
     pub(super) fn with_hot_index<T>(
         &self,
-        read: impl FnOnce(&dyn HistoryKeyValueIndex) -> Result<T, HotIndexError>,
+        read: impl FnOnce(&dyn HotIndexStore) -> Result<T, HotIndexError>,
     ) -> Result<T, HistoryError> {
         let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
         let hot = slot.as_ref().ok_or(HotIndexError::Disabled);
@@ -272,8 +272,8 @@ impl History {
         path: Option<&str>,
         since: Option<Time>,
         limit: usize,
-    ) -> Result<RevisionRecordPage, HistoryError> {
-        let mut page = RevisionRecordPage { records: Vec::new(), next: None };
+    ) -> Result<ConfigRevisionHistoryPage, HistoryError> {
+        let mut page = ConfigRevisionHistoryPage { records: Vec::new(), next: None };
         let mut below = Some(upto);
         for _ in 0..REVISIONS_SCANNED_MAX {
             let Some(upto) = below else {

@@ -38,6 +38,7 @@
 //! [`Archived`]: tiebeam_proto::record::Archived
 
 mod backfill;
+mod backfill_batch_format;
 pub mod backup_files;
 mod block_format;
 mod block_summary;
@@ -48,7 +49,6 @@ mod lookup;
 mod missing_ranges;
 mod options;
 mod read_job_pruning;
-mod record_transfer_format;
 mod retention;
 mod search;
 mod search_filter;
@@ -68,15 +68,15 @@ pub mod fixture;
 mod tests;
 
 pub use backfill::{HistoryBackfillChainError, HistoryBackfillStoreOutcome};
-pub use hot_index::{
-    HistoryKeyValueIndex, HotIndexError, HotIndexWriteBatch, IndexRow, SledHotIndex,
-};
-pub use index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
-pub use lookup::{History, RecordWithChainLink, RevisionRecordPage, record_touches_config_path};
-pub use options::HistoryStoreOpenOptions;
-pub use record_transfer_format::{
+pub use backfill_batch_format::{
     BATCH_BYTES, HistoryBackfillBatch, HistoryBackfillBatchDecodeError,
 };
+pub use hot_index::{HotIndexError, HotIndexStore, HotIndexWriteBatch, IndexRow, SledHotIndex};
+pub use index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
+pub use lookup::{
+    ConfigRevisionHistoryPage, History, RecordWithChainLink, record_touches_config_path,
+};
+pub use options::HistoryStoreOpenOptions;
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};
 pub use search_filter::{
     HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest, JobListingOptions,

@@ -20,7 +20,7 @@ use super::lookup::HistorySharedState;
 use super::segment_index::HistorySegmentIndexFile;
 use super::segment_index_writer::{self, sync_folder};
 use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path,
+    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, index_path,
 };
 use super::segment_set::HistorySegmentSet;
 use super::segment_writer::remove_if_exists;
@@ -196,7 +196,7 @@ impl SegmentRewriteFiles {
     fn for_segment(segment: &HistorySegment) -> SegmentRewriteFiles {
         let extent = segment.read_lock_extent().clone();
         let extent =
-            HistorySegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
+            HistorySegmentMetadata { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
         let draft = HistorySegment::with_path(
             segment.path.with_extension("seg.tmp"),
             segment.first,

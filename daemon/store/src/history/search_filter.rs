@@ -2,7 +2,7 @@
 //! block summaries.
 
 use super::block_summary::HistoryBlockSummary;
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use super::search::PAGE_RECORDS_MAX;
 use super::segment_index_writer::encode_term;
 use serde_json::Value;
@@ -30,11 +30,9 @@ pub enum HistoryRecordTypeFilter {
 impl HistoryRecordTypeFilter {
     fn includes(self, facts: &HistoryRecordIndexFields) -> bool {
         match (self, facts.subject) {
-            (HistoryRecordTypeFilter::Listed, subject) => subject != HistoryRecordKindAndJob::Other,
-            (HistoryRecordTypeFilter::Notable, HistoryRecordKindAndJob::Other) => {
-                facts.may_be_event()
-            }
-            (HistoryRecordTypeFilter::Notable, HistoryRecordKindAndJob::Tree) => false,
+            (HistoryRecordTypeFilter::Listed, subject) => subject != HistoryRecordType::Other,
+            (HistoryRecordTypeFilter::Notable, HistoryRecordType::Other) => facts.may_be_event(),
+            (HistoryRecordTypeFilter::Notable, HistoryRecordType::Tree) => false,
             (HistoryRecordTypeFilter::Notable, _) => {
                 !(facts.is_read_job() && facts.outcome == Some(Outcome::Ok))
             }

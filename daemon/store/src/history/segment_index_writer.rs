@@ -6,7 +6,7 @@
 
 use super::HistoryError;
 use super::block_summary;
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use super::segment_index::{
     HistoryIndexSectionSpan, HistorySegmentIndexFile, SECTIONS, SegmentIndexFooter,
     SegmentIndexSectionKind,
@@ -195,13 +195,9 @@ impl HistorySegmentIndexBuilder {
     ) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
-                HistoryRecordKindAndJob::Job(id) => self.jobs.push((id.node, id.sequence, index)),
-                HistoryRecordKindAndJob::Addendum(id) => {
-                    self.addenda.push((id.node, id.sequence, index))
-                }
-                HistoryRecordKindAndJob::Audit
-                | HistoryRecordKindAndJob::Tree
-                | HistoryRecordKindAndJob::Other => {}
+                HistoryRecordType::Job(id) => self.jobs.push((id.node, id.sequence, index)),
+                HistoryRecordType::Addendum(id) => self.addenda.push((id.node, id.sequence, index)),
+                HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => {}
             }
             self.revisions.extend(fields.revision.map(|revision| (revision, index)));
             let ended = fields.end_time_by_master_clock();

@@ -21,7 +21,7 @@ pub(super) struct HistoryBlockLocation {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct HistorySegmentExtent {
+pub(super) struct HistorySegmentMetadata {
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
     /// The index of the segment's last record. In an empty segment, it is one less than the index
@@ -44,7 +44,7 @@ pub(super) struct HistorySegment {
     /// The index of the first record, which is also the file name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
-    extent: RwLock<HistorySegmentExtent>,
+    extent: RwLock<HistorySegmentMetadata>,
 }
 
 /// The file of the segment that begins with this record.
@@ -58,7 +58,7 @@ pub(super) fn index_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl HistorySegment {
-    pub(super) fn new(folder: &Path, first: u64, extent: HistorySegmentExtent) -> HistorySegment {
+    pub(super) fn new(folder: &Path, first: u64, extent: HistorySegmentMetadata) -> HistorySegment {
         HistorySegment::with_path(segment_path(folder, first), first, extent)
     }
 
@@ -66,13 +66,13 @@ impl HistorySegment {
     pub(super) fn with_path(
         path: PathBuf,
         first: u64,
-        extent: HistorySegmentExtent,
+        extent: HistorySegmentMetadata,
     ) -> HistorySegment {
         HistorySegment { first, path, extent: RwLock::new(extent) }
     }
 
     /// Locks the segment's mutable state for reading. Hold the guard only briefly.
-    pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, HistorySegmentExtent> {
+    pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, HistorySegmentMetadata> {
         // Ignore lock poisoning, because the guarded fields are simple values that a panic cannot
         // leave half updated.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
@@ -82,7 +82,7 @@ impl HistorySegment {
     /// write lock.
     pub(super) fn update_extent<T>(
         &self,
-        change: impl FnOnce(&mut HistorySegmentExtent) -> T,
+        change: impl FnOnce(&mut HistorySegmentMetadata) -> T,
     ) -> T {
         change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
     }

@@ -14,7 +14,7 @@ use super::retention;
 use super::segment_index::HistorySegmentIndexFile;
 use super::segment_index_writer::sync_folder;
 use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
+    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, index_path, segment_path,
 };
 use super::segment_scan;
 use super::segment_set::HistorySegmentSet;
@@ -323,7 +323,7 @@ impl HistorySegmentWriter {
             .open(&path)
             .map_err(HistoryError::io("create", &path))?;
         sync_folder(&folder)?;
-        let extent = HistorySegmentExtent {
+        let extent = HistorySegmentMetadata {
             previous: entry.previous,
             last: entry.index - 1,
             head: entry.previous,
@@ -418,7 +418,7 @@ fn load_segments(
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
         let sealed = HistorySegmentIndexFile::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
-            Some(sealed) => HistorySegmentExtent {
+            Some(sealed) => HistorySegmentMetadata {
                 previous: sealed.footer.previous,
                 last: sealed.footer.last,
                 head: sealed.footer.head,
@@ -447,7 +447,7 @@ fn scan_and_repair_segment(
     first: u64,
     tail: bool,
     opened: &mut HistoryOpenReport,
-) -> Result<HistorySegmentExtent, HistoryError> {
+) -> Result<HistorySegmentMetadata, HistoryError> {
     let scan = segment_scan::scan_segment(path, first, tail)?;
     if scan.torn > 0 {
         opened.torn_bytes = scan.torn;
@@ -456,7 +456,7 @@ fn scan_and_repair_segment(
             .and_then(|()| file.sync_all())
             .map_err(HistoryError::io("cut", path))?;
     }
-    Ok(HistorySegmentExtent {
+    Ok(HistorySegmentMetadata {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,

@@ -384,7 +384,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
 /// A hot index whose operations all fail.
 struct FailingHotIndex;
 
-impl HistoryKeyValueIndex for FailingHotIndex {
+impl HotIndexStore for FailingHotIndex {
     fn write(&self, _: HotIndexWriteBatch) -> Result<(), HotIndexError> {
         Err(HotIndexError::Panicked)
     }

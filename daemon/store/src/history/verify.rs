@@ -6,7 +6,7 @@
 
 use super::block_format::{HistoryBlockRecord, HistoryRecordBlock};
 use super::segment_index::HistorySegmentIndexFile;
-use super::segment_reader::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
+use super::segment_reader::{HistorySegment, HistorySegmentMetadata, index_path, segment_path};
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
 use serde::Serialize;
@@ -267,7 +267,7 @@ fn verify_segment_blocks(
     report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
-    let extent = HistorySegmentExtent {
+    let extent = HistorySegmentMetadata {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,

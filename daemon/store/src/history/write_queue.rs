@@ -5,7 +5,7 @@
 //! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ struct HistoryWriteQueueState {
     failed: Option<Arc<str>>,
 }
 
-pub(super) struct HistoryWriterWork {
+pub(super) struct HistoryWriterWorkBatch {
     pub(super) records: Vec<QueuedHistoryRecord>,
     pub(super) commands: Vec<HistoryWriterCommand>,
     /// The queue is stopped and drained.
@@ -122,7 +122,11 @@ impl HistoryWriteQueue {
 
     /// Waits up to `wait` for work, then takes up to one block of records and all commands. If
     /// `urgent` is set, a small block does not wait for more records.
-    pub(super) fn wait_for_work(&self, wait: Option<Duration>, urgent: bool) -> HistoryWriterWork {
+    pub(super) fn wait_for_work(
+        &self,
+        wait: Option<Duration>,
+        urgent: bool,
+    ) -> HistoryWriterWorkBatch {
         let mut inner = self.lock();
         if !inner.has_work() {
             inner.idle = true;
@@ -155,11 +159,9 @@ impl HistoryWriteQueue {
             inner.bytes -= removed.record.canonical.len();
             let index = removed.record.link.index;
             match removed.fields.subject {
-                HistoryRecordKindAndJob::Job(id) => drop(inner.jobs.remove(&id)),
-                HistoryRecordKindAndJob::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
-                HistoryRecordKindAndJob::Audit
-                | HistoryRecordKindAndJob::Tree
-                | HistoryRecordKindAndJob::Other => {}
+                HistoryRecordType::Job(id) => drop(inner.jobs.remove(&id)),
+                HistoryRecordType::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
+                HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => {}
             }
             if let Some(revision) = removed.fields.revision {
                 inner.revisions.remove(&revision);
@@ -256,11 +258,9 @@ impl HistoryWriteQueueState {
         let index = pending.record.link.index;
         let bytes = pending.record.canonical.len();
         match pending.fields.subject {
-            HistoryRecordKindAndJob::Job(id) => drop(self.jobs.insert(id, index)),
-            HistoryRecordKindAndJob::Addendum(id) => drop(self.addenda.insert((id, index))),
-            HistoryRecordKindAndJob::Audit
-            | HistoryRecordKindAndJob::Tree
-            | HistoryRecordKindAndJob::Other => {}
+            HistoryRecordType::Job(id) => drop(self.jobs.insert(id, index)),
+            HistoryRecordType::Addendum(id) => drop(self.addenda.insert((id, index))),
+            HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => {}
         }
         if let Some(revision) = pending.fields.revision {
             self.revisions.insert(revision, index);
@@ -282,7 +282,7 @@ impl HistoryWriteQueueState {
         small && self.commands.is_empty() && !self.stopping
     }
 
-    fn take_work(&mut self) -> HistoryWriterWork {
+    fn take_work(&mut self) -> HistoryWriterWorkBatch {
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut all = true;
@@ -297,6 +297,6 @@ impl HistoryWriteQueueState {
         }
         self.untaken_bytes = if all { 0 } else { self.untaken_bytes.saturating_sub(bytes).max(1) };
         let ended = self.stopping && records.is_empty() && self.commands.is_empty();
-        HistoryWriterWork { records, commands: std::mem::take(&mut self.commands), ended }
+        HistoryWriterWorkBatch { records, commands: std::mem::take(&mut self.commands), ended }
     }
 }

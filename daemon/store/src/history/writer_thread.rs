@@ -18,7 +18,7 @@ use super::read_job_pruning::{self, ReadJobPruneBounds};
 use super::segment_reader::HistorySegment;
 use super::segment_writer::{HistoryOpenReport, HistorySegmentWriter, RecordToAppend};
 use super::write_queue::{
-    HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork,
+    HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWorkBatch,
 };
 use super::{HistoryError, HistoryStoreOpenOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -375,7 +375,7 @@ impl HistoryWriter {
         self.waiters.iter().any(|(index, _)| *index <= written)
     }
 
-    fn process_work(&mut self, taken: HistoryWriterWork) -> Result<(), HistoryError> {
+    fn process_work(&mut self, taken: HistoryWriterWorkBatch) -> Result<(), HistoryError> {
         // Handle commands first, so that their waiters are notified even if writing a record fails
         // and stops the thread.
         let commands = group_commands_by_kind(taken.commands);

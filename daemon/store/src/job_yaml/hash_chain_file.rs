@@ -107,17 +107,17 @@ impl HashChainFileWriter {
             let day = day_path(&self.folder, *day);
             let mut proofs = self.proofs;
             let lines = proofs.format_lines(group.iter().map(|(_, record, _)| *record), proof);
-            append_to_day_file(&day, proof::LINES_NAME, &lines)?;
+            append_to_file(&day, proof::LINES_NAME, &lines)?;
             self.proofs = proofs;
             let lines = group.iter().map(|(_, record, fields)| format_line(&record.link, fields));
-            append_to_day_file(&day, LINES_NAME, &lines.collect::<String>())?;
+            append_to_file(&day, LINES_NAME, &lines.collect::<String>())?;
             self.upto = group.last().map_or(self.upto, |(_, record, _)| record.link.index);
         }
         Ok(())
     }
 }
 
-fn append_to_day_file(day: &Path, name: &str, text: &str) -> io::Result<()> {
+fn append_to_file(day: &Path, name: &str, text: &str) -> io::Result<()> {
     if text.is_empty() {
         return Ok(());
     }

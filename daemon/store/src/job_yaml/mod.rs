@@ -9,8 +9,8 @@
 mod day_directories;
 mod digest_chain_file;
 mod hash_chain_file;
-mod range_manifest;
 mod render;
+mod required_file_range;
 mod writer_thread;
 
 pub use day_directories::JobYamlRetentionLimits;

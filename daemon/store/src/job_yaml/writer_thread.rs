@@ -24,11 +24,11 @@ use super::day_directories::{
     JobFileDir, JobYamlRetentionLimits, list_day_directories, list_job_files, remove_day_directory,
 };
 use super::hash_chain_file::{HashChainFileWriter, expired_day_directories};
-use super::range_manifest::RetainedJobFileBoundsManifest;
 use super::render;
+use super::required_file_range::JobFileRangeManifest;
 use crate::history::{
-    History, HistoryError, HistoryRecordIndexFields, HistoryRecordKindAndJob, HistoryWriterHandle,
-    JobId, RecordWithChainLink,
+    History, HistoryError, HistoryRecordIndexFields, HistoryRecordType, HistoryWriterHandle, JobId,
+    RecordWithChainLink,
 };
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -210,7 +210,7 @@ struct JobYamlWriterWorker<'a> {
     options: JobFileWriterOptions,
     metrics: &'a JobYamlWriterMetrics,
     folder: JobFileDir,
-    bounds: RetainedJobFileBoundsManifest,
+    bounds: JobFileRangeManifest,
     lines: HashChainFileWriter,
     backlog: UnwrittenJobYamlRanges,
     /// The newest record that has been added to the backlog.
@@ -306,7 +306,7 @@ impl<'a> JobYamlWriterWorker<'a> {
             options.handle.allow_read_job_pruning_up_to(lines.upto.min(reads_removed_to));
         }
         Ok(JobYamlWriterWorker {
-            bounds: RetainedJobFileBoundsManifest::open(&options.folder, known),
+            bounds: JobFileRangeManifest::open(&options.folder, known),
             options,
             metrics,
             folder,
@@ -356,7 +356,7 @@ impl<'a> JobYamlWriterWorker<'a> {
         }
         let idle = self.backlog.ranges.is_empty()
             && self.lines.upto >= newest
-            && self.reads_removed_to >= self.prune_target_for_read_jobs();
+            && self.reads_removed_to >= self.read_only_job_prune_index();
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
@@ -481,13 +481,13 @@ impl<'a> JobYamlWriterWorker<'a> {
 
     /// The history record index up to which the job files of read-only jobs must be deleted,
     /// because those jobs' records have expired.
-    fn prune_target_for_read_jobs(&self) -> u64 {
+    fn read_only_job_prune_index(&self) -> u64 {
         self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
     }
 
     /// Removes the next batch of files of pruned read jobs.
     fn remove_pruned_job_files(&mut self) -> io::Result<()> {
-        let to = self.prune_target_for_read_jobs();
+        let to = self.read_only_job_prune_index();
         if self.reads_removed_to >= to {
             return Ok(());
         }
@@ -555,13 +555,9 @@ impl<'a> JobYamlWriterWorker<'a> {
             HistoryRecordIndexFields::from_value(&parsed)
         };
         match fields.subject {
-            HistoryRecordKindAndJob::Job(id) => {
-                self.write_job_file(id, &parsed, &record.link, &fields)
-            }
-            HistoryRecordKindAndJob::Addendum(id) => self.rewrite_job_file(&history, id),
-            HistoryRecordKindAndJob::Audit
-            | HistoryRecordKindAndJob::Tree
-            | HistoryRecordKindAndJob::Other => Ok(()),
+            HistoryRecordType::Job(id) => self.write_job_file(id, &parsed, &record.link, &fields),
+            HistoryRecordType::Addendum(id) => self.rewrite_job_file(&history, id),
+            HistoryRecordType::Audit | HistoryRecordType::Tree | HistoryRecordType::Other => Ok(()),
         }
     }
 

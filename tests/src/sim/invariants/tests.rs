@@ -11,13 +11,13 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::fixture::{self, single_node_state};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{
-    Body, CancelJobProposal, JobReadsWritesAndOutput, JobSubmission, PlannedStateWrite, Proposal,
+    Body, CancelJobProposal, JobFunctionResult, JobSubmission, PlannedStateWrite, Proposal,
     RaftProposalHeader, RequiredJobRights, SingleEntryJobProposal,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
 use tiebeam_proto::{Stage, time::Time};
-use tiebeam_replica::compaction::DurableHistoryRange;
+use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason;
@@ -32,8 +32,8 @@ fn submission(state: &State, name: &str) -> JobSubmission {
 /// A job that writes `value` to `app/x`, which is no register.
 fn change(state: &State, name: &str, value: u64) -> Body {
     let write = PlannedStateWrite::Set { path: "app/x".into(), value: json!(value) };
-    let ended = JobReadsWritesAndOutput::unsuccessful(state.revision, Outcome::Ok, "");
-    let plan = JobReadsWritesAndOutput { error: None, writes: vec![write], ..ended };
+    let ended = JobFunctionResult::unsuccessful(state.revision, Outcome::Ok, "");
+    let plan = JobFunctionResult { error: None, writes: vec![write], ..ended };
     let submission = submission(state, name);
     Body::RunOnce(Box::new(SingleEntryJobProposal { submission, plan, times: Stages::default() }))
 }
@@ -441,7 +441,7 @@ fn invariants_20_to_22_detect_history_gaps_double_replies_and_restored_logins() 
     let held = |of_2: (u64, u64)| {
         let mut ledger = Ledger::new(single_node_state());
         let all = [(1, (1, 9)), (2, of_2), (3, (1, 8)), (4, (1, 9))];
-        ledger.held = all.map(|(id, (from, to))| (id, DurableHistoryRange { from, to })).into();
+        ledger.held = all.map(|(id, (from, to))| (id, DurableJobHistoryRange { from, to })).into();
         violation_number(what_is_dropped_is_in_histories(&ledger, 1, &voters, 9))
     };
     assert_eq!(held((1, 9)), 0);
@@ -498,7 +498,7 @@ fn invariant_8_detects_an_open_command_on_a_non_member() {
     let submitted = step(&before, Body::Submit(Box::new(call))).after;
     let schedule = tiebeam_core::raft_proposal::StartWaitingJobProposal { job: 1, time: Time(1) };
     let running = step(&submitted, Body::Schedule(schedule)).after;
-    let intent = tiebeam_core::raft_proposal::CommandRunIntent {
+    let intent = tiebeam_core::raft_proposal::NodeCommandIntentProposal {
         terms: Default::default(),
         job: 1,
         key: "run".into(),

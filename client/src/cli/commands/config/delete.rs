@@ -1,7 +1,7 @@
 //! `tiebeam config delete`: deletes a path, after a preview.
 
-use super::confirm_change::PreviewedConfigChange;
 use super::params_without_nulls;
+use super::preview_and_apply::PreviewedConfigChange;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -14,7 +14,7 @@ pub struct ConfigDeleteCommand {
     #[arg(value_name = "PATH")]
     path: String,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,

@@ -1,6 +1,6 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
-use super::confirm_change::{PreviewedConfigChange, last_change_revision};
+use super::preview_and_apply::{PreviewedConfigChange, last_change_revision};
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -24,7 +24,7 @@ pub struct ConfigEditCommand {
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
 }
 
 impl ConfigEditCommand {

@@ -1,7 +1,7 @@
 //! `tiebeam config import`: merges a file below `app`, after a preview.
 
-use super::confirm_change::PreviewedConfigChange;
 use super::params_without_nulls;
+use super::preview_and_apply::PreviewedConfigChange;
 use crate::cli::args::file_placeholders::{ArgumentFileReader, CachingArgumentFileReader};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -27,7 +27,7 @@ pub struct ConfigImportCommand {
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,

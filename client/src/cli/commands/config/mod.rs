@@ -1,13 +1,13 @@
 //! `tiebeam config`: reads and changes the configuration. Each subcommand has its own file.
 
 pub mod blame;
-mod confirm_change;
 pub mod delete;
 pub mod diff;
 pub mod edit;
 pub mod get;
 pub mod import;
 pub mod log;
+mod preview_and_apply;
 pub mod rollback;
 pub mod set;
 pub mod undo;
@@ -52,7 +52,7 @@ enum ConfigSubcommand {
 
 /// The options of every subcommand that writes.
 #[derive(clap::Args, Clone, Debug)]
-struct ConfigChangeOptions {
+struct ConfigWriteCliArgs {
     /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -61,8 +61,8 @@ struct ConfigChangeOptions {
     confirm_within: Option<Duration>,
 }
 
-impl From<ConfigChangeOptions> for StartOptions {
-    fn from(ConfigChangeOptions { reason, confirm_within }: ConfigChangeOptions) -> StartOptions {
+impl From<ConfigWriteCliArgs> for StartOptions {
+    fn from(ConfigWriteCliArgs { reason, confirm_within }: ConfigWriteCliArgs) -> StartOptions {
         StartOptions { reason, confirm_within, ..StartOptions::default() }
     }
 }

@@ -1,7 +1,7 @@
 //! `tiebeam config rollback`: restores an old revision as a new one.
 
-use super::confirm_change::confirm_and_run_without_revision;
 use super::params_without_nulls;
+use super::preview_and_apply::confirm_and_run_without_revision;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -23,7 +23,7 @@ pub struct ConfigRollbackCommand {
     #[arg(value_name = "PATH")]
     path: Option<String>,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,

@@ -31,7 +31,7 @@ pub struct ConfigSetCommand {
     #[arg(long, value_name = "NUMBER")]
     expect_revision: Option<u64>,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
     /// Only show the diff
     #[arg(long)]
     dry_run: bool,

@@ -1,7 +1,7 @@
 //! `tiebeam config undo`: reverts the change of one revision.
 
-use super::confirm_change::confirm_and_run_without_revision;
 use super::params_without_nulls;
+use super::preview_and_apply::confirm_and_run_without_revision;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -19,7 +19,7 @@ pub struct ConfigUndoCommand {
     #[arg(value_name = "JOB|REVISION")]
     change: String,
     #[command(flatten)]
-    options: super::ConfigChangeOptions,
+    options: super::ConfigWriteCliArgs,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,

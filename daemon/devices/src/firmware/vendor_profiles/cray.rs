@@ -4,7 +4,7 @@
 use super::{BmcVendorProfile, VendorDetectionResources};
 use crate::check_result::sanitized_string;
 use crate::device_config::HardwareIdentity;
-use crate::probe_protocol::BmcSystem;
+use crate::probe_protocol::BmcComputerSystem;
 
 struct CrayVendorProfile;
 
@@ -25,7 +25,7 @@ impl BmcVendorProfile for CrayVendorProfile {
     fn add_oem_system_details(
         &self,
         resources: VendorDetectionResources<'_>,
-        system: &mut BmcSystem,
+        system: &mut BmcComputerSystem,
     ) {
         let model = sanitized_string(&resources.enclosure["Model"]);
         system.alias = Some(HardwareIdentity {

@@ -6,7 +6,7 @@ use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use crate::firmware::image::FirmwareComponentKind;
-use crate::probe_protocol::BmcSystem;
+use crate::probe_protocol::BmcComputerSystem;
 use serde_json::{Value, json};
 
 const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];
@@ -52,7 +52,7 @@ impl BmcVendorProfile for IdracVendorProfile {
     fn add_oem_system_details(
         &self,
         resources: VendorDetectionResources<'_>,
-        system: &mut BmcSystem,
+        system: &mut BmcComputerSystem,
     ) {
         let id = resources.system["Oem"]["Dell"]["DellSystem"]["SystemID"].as_u64();
         system.system_id = id.map(|id| format!("{id:04X}"));

@@ -18,7 +18,7 @@ use super::bmc_inventory::FirmwareInventoryItem;
 use super::bmc_task::BmcTask;
 use super::image::FirmwareComponentKind;
 use crate::check_result::sanitized_string;
-use crate::probe_protocol::BmcSystem;
+use crate::probe_protocol::BmcComputerSystem;
 use serde_json::{Value, json};
 
 /// The Redfish resources from which a BMC's vendor is detected. A resource that was not read is
@@ -89,7 +89,7 @@ pub trait BmcVendorProfile: Sync {
     fn add_oem_system_details(
         &self,
         _resources: VendorDetectionResources<'_>,
-        _system: &mut BmcSystem,
+        _system: &mut BmcComputerSystem,
     ) {
     }
 

@@ -2,18 +2,18 @@
 
 use super::action_params::DeviceActionParams;
 use crate::devices::probe_requests;
-use crate::{CommandRequest, JobError, Run};
+use crate::{JobError, JobOsCommandRequest, Run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::{DeviceCommandStopAndPermitFlags, EXPIRED};
-use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
+use tiebeam_core::device_action::{DeviceCommandExecutionFlags, EXPIRED};
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{self, DeviceCheckFailure};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
+use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
+use tiebeam_devices::probe_action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -31,18 +31,18 @@ pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 /// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
 /// request counts as an action on the device, so the job's first such request consumes one use of a
 /// permit.
-pub(crate) const DEVICE_POLICY: DeviceCommandStopAndPermitFlags =
-    DeviceCommandStopAndPermitFlags { expires: true, counts: true, restores: false };
+pub(crate) const DEVICE_POLICY: DeviceCommandExecutionFlags =
+    DeviceCommandExecutionFlags { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
-pub(crate) const EXTERNAL_POLICY: DeviceCommandStopAndPermitFlags =
-    DeviceCommandStopAndPermitFlags { counts: false, ..DEVICE_POLICY };
+pub(crate) const EXTERNAL_POLICY: DeviceCommandExecutionFlags =
+    DeviceCommandExecutionFlags { counts: false, ..DEVICE_POLICY };
 /// The policy for a request that reverts an earlier step of the job.
-pub(crate) const RESTORE_POLICY: DeviceCommandStopAndPermitFlags =
-    DeviceCommandStopAndPermitFlags { restores: true, ..EXTERNAL_POLICY };
+pub(crate) const RESTORE_POLICY: DeviceCommandExecutionFlags =
+    DeviceCommandExecutionFlags { restores: true, ..EXTERNAL_POLICY };
 
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeviceRequestDelivery {
+pub(crate) enum DeviceRequestDeliveryStatus {
     /// No part of the request was sent to the device. This is known for certain.
     NotSent,
     /// The request was carried out completely.
@@ -55,7 +55,7 @@ pub(crate) enum DeviceRequestDelivery {
 }
 
 pub(crate) struct DeviceRequestResult {
-    pub sent: DeviceRequestDelivery,
+    pub sent: DeviceRequestDeliveryStatus,
     /// A one-line summary for messages.
     pub message: String,
     pub output: String,
@@ -64,20 +64,20 @@ pub(crate) struct DeviceRequestResult {
 impl DeviceRequestResult {
     fn from_record(record: CommandRecord) -> DeviceRequestResult {
         let sent = match record.status {
-            _ if !record.is_definite() => DeviceRequestDelivery::InDoubt,
-            _ if record.result == EXPIRED => DeviceRequestDelivery::Partial,
-            Some(0) => DeviceRequestDelivery::Complete,
+            _ if !record.is_definite() => DeviceRequestDeliveryStatus::InDoubt,
+            _ if record.result == EXPIRED => DeviceRequestDeliveryStatus::Partial,
+            Some(0) => DeviceRequestDeliveryStatus::Complete,
             status if status == Some(NOT_SENT.into()) || record.started.is_none() => {
-                DeviceRequestDelivery::NotSent
+                DeviceRequestDeliveryStatus::NotSent
             }
-            _ => DeviceRequestDelivery::Partial,
+            _ => DeviceRequestDeliveryStatus::Partial,
         };
         let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
         let message = check_result::sanitize_line(
             &lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "),
         );
         let message = match sent {
-            DeviceRequestDelivery::NotSent => {
+            DeviceRequestDeliveryStatus::NotSent => {
                 format!("node {} sent nothing: {message}", record.node)
             }
             _ => message,
@@ -85,13 +85,13 @@ impl DeviceRequestResult {
         DeviceRequestResult { sent, message, output: record.output }
     }
 
-    fn without_record(sent: DeviceRequestDelivery, message: String) -> DeviceRequestResult {
+    fn without_record(sent: DeviceRequestDeliveryStatus, message: String) -> DeviceRequestResult {
         DeviceRequestResult { sent, message, output: String::new() }
     }
 }
 
 /// Converts a failed device health check into a job error whose output is the failure's kind.
-pub(crate) fn failed_check_to_job_error(failure: &DeviceHealthCheckReadFailure) -> JobError {
+pub(crate) fn failed_check_to_job_error(failure: &DeviceCheckFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
@@ -234,7 +234,7 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the machine's current status.
     pub async fn probe_status(&self) -> Result<MachinePowerAndBootStatus, JobError> {
         Ok(MachinePowerAndBootStatus::from_report(
-            &self.probe_once(DeviceProbeOperation::Checks, &machine_status::CHECKS).await?,
+            &self.probe_once(DeviceProbeOperation::Checks, &polled_machine_status::CHECKS).await?,
         ))
     }
 
@@ -269,14 +269,14 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn send_at_most_once(
         &self,
         key: &str,
-        (step, policy): (DeviceActionRequest, DeviceCommandStopAndPermitFlags),
+        (step, policy): (DeviceActionRequest, DeviceCommandExecutionFlags),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<DeviceRequestResult, JobError> {
         let job = self.current_job()?;
         let unsent = format!("unsent-{key}");
         if let Some(Value::String(message)) = job.recorded.get(&unsent) {
             return Ok(DeviceRequestResult::without_record(
-                DeviceRequestDelivery::NotSent,
+                DeviceRequestDeliveryStatus::NotSent,
                 message.clone(),
             ));
         }
@@ -291,11 +291,11 @@ impl<'a> DeviceActionContext<'a> {
         {
             policy
         } else {
-            DeviceCommandStopAndPermitFlags::default()
+            DeviceCommandExecutionFlags::default()
         };
         match self
             .run
-            .run_command(CommandRequest {
+            .run_command(JobOsCommandRequest {
                 node,
                 terms: policy,
                 ..self.build_command_request(key, step)
@@ -304,19 +304,22 @@ impl<'a> DeviceActionContext<'a> {
         {
             Ok(record) => Ok(DeviceRequestResult::from_record(record)),
             Err(JobError::Silent(why)) => Ok(DeviceRequestResult::without_record(
-                DeviceRequestDelivery::InDoubt,
+                DeviceRequestDeliveryStatus::InDoubt,
                 format!("node {node} {why}"),
             )),
             Err(JobError::NotRun(why)) => {
                 let message =
                     self.memoize(&unsent, async { Ok(format!("node {node} {why}")) }).await?;
-                Ok(DeviceRequestResult::without_record(DeviceRequestDelivery::NotSent, message))
+                Ok(DeviceRequestResult::without_record(
+                    DeviceRequestDeliveryStatus::NotSent,
+                    message,
+                ))
             }
             Err(error) => Err(error),
         }
     }
 
-    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> CommandRequest {
+    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> JobOsCommandRequest {
         if let DeviceActionRequest::Program { words, .. } = &mut to {
             let reason = self.current_job().ok().and_then(|job| job.record.reason.clone());
             words.insert("reason".to_owned(), reason.unwrap_or_default());
@@ -326,6 +329,11 @@ impl<'a> DeviceActionContext<'a> {
         let logins = self.registry.credentials_by_names(to.required_credential_names(&target));
         let timeout_s = to.time_limit_s();
         let act = Some(Box::new(PreparedDeviceRequest { target, logins, to, grant: None }));
-        CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
+        JobOsCommandRequest {
+            key: key.to_owned(),
+            act,
+            timeout_s,
+            ..JobOsCommandRequest::default()
+        }
     }
 }

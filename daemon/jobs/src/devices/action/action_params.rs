@@ -4,15 +4,15 @@ use crate::JobError;
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
 use crate::node_batches::{self, RollingNodeBatchLimits};
-use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitScope};
-use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::device_action::{self, ActionOnDevice, PermitsCoveringJob};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector;
-use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::network_address::is_valid_identifier;
+use tiebeam_devices::probe_action_request::BmcPowerAction;
+use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -60,7 +60,7 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ParsedDeviceAction {
     /// Set the power state.
-    SetPower(PowerRequest),
+    SetPower(BmcPowerAction),
     /// Restart with these escalation steps. `None` selects the steps configured for the device.
     Restart(Option<Vec<RebootEscalationStep>>),
     /// Run the program of this name.
@@ -84,10 +84,10 @@ impl ParsedDeviceAction {
     /// Parses a value of the `to` parameter of `device_power`.
     pub fn from_power_param(word: &str) -> Option<ParsedDeviceAction> {
         match word {
-            "soft_off" => Some(ParsedDeviceAction::SetPower(PowerRequest::SoftOff)),
+            "soft_off" => Some(ParsedDeviceAction::SetPower(BmcPowerAction::SoftOff)),
             "reset" => Some(ParsedDeviceAction::Restart(Some(vec![RebootEscalationStep::Reset]))),
             "cycle" => Some(ParsedDeviceAction::Restart(Some(vec![RebootEscalationStep::Cycle]))),
-            word => PowerRequest::from_name(word).map(ParsedDeviceAction::SetPower),
+            word => BmcPowerAction::from_name(word).map(ParsedDeviceAction::SetPower),
         }
     }
 }
@@ -151,7 +151,7 @@ impl DeviceActionParams {
 
     /// Whether the device action may take a machine down. Only powering on cannot.
     pub fn is_disruptive(&self) -> bool {
-        self.verb != ParsedDeviceAction::SetPower(PowerRequest::On)
+        self.verb != ParsedDeviceAction::SetPower(BmcPowerAction::On)
     }
 
     /// The escalation steps for restarting a device: the caller's `ladder` if given, otherwise the
@@ -213,15 +213,15 @@ fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
 pub(crate) fn action_permit_scope(
     job: &str,
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
-) -> JobPermitScope {
+) -> PermitsCoveringJob {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
     // Return early if no permit (delegated right) can matter: the caller holds none, may not issue
     // any, and names several devices. A call for one device is always examined, because it may be a
     // child job that inherits its parent job's permits.
     if !has_permit && !state.may_issue_permits(caller.user) && !selects_single_device(params) {
-        return JobPermitScope::default();
+        return PermitsCoveringJob::default();
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
@@ -229,7 +229,7 @@ pub(crate) fn action_permit_scope(
     let Some((call, devices)) =
         call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
-        return JobPermitScope::default();
+        return PermitsCoveringJob::default();
     };
     let aim = devices.first().filter(|_| selects_single_device(params)).map(
         |Device { entry, target }| ActionOnDevice {
@@ -239,12 +239,12 @@ pub(crate) fn action_permit_scope(
             member: entry.node.filter(|_| call.is_disruptive()),
         },
     );
-    JobPermitScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
+    PermitsCoveringJob { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
 fn check_devices_support_action(
     state: &State,
-    caller: CallingUserAndTime<'_>,
+    caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);

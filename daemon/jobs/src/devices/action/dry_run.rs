@@ -8,8 +8,8 @@ use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::escalation_step::RebootEscalationStep;
-use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Describes the planned steps in one line per device, keyed by device name.

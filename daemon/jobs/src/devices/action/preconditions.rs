@@ -13,8 +13,8 @@ use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
-use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceProbeOperation};
+use tiebeam_devices::device_liveness::DeviceLivenessState;
+use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state;
 
@@ -69,7 +69,7 @@ pub(crate) async fn check_preconditions_once(
 /// Checks the preconditions for starting the action. Returns the BMC's report on the machine.
 pub(crate) async fn check_preconditions(
     machine: &DeviceActionContext<'_>,
-) -> Result<BmcSystem, JobError> {
+) -> Result<BmcComputerSystem, JobError> {
     let call = machine.call;
     let environment = machine.run.environment();
     check_device_not_held(machine)?;
@@ -151,14 +151,14 @@ pub(crate) async fn in_use_reason(
             DeviceCheckKind::Users,
         ])
         .await?;
-    if report.state == Some(DeviceState::Off) {
+    if report.state == Some(DeviceLivenessState::Off) {
         return Ok(None);
     }
     let counted = |check: DeviceCheckKind| {
         let count = report.value_of_check(&check).as_u64().filter(|count| *count > 0)?;
         Some(format!("it is in use: {check} {count}"))
     };
-    let is_up = report.state == Some(DeviceState::Up);
+    let is_up = report.state == Some(DeviceLivenessState::Up);
     let without_slurm = |why: &str| match has_scheduler
         && !report.value_of_check(&DeviceCheckKind::Jobs).is_u64()
     {
@@ -182,7 +182,9 @@ pub(crate) async fn in_use_reason(
 
 /// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
 /// undeclared cluster node.
-async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
+async fn verify_machine_identity(
+    machine: &DeviceActionContext<'_>,
+) -> Result<BmcComputerSystem, JobError> {
     let mut report =
         machine.probe_once(DeviceProbeOperation::Machine, &[DeviceCheckKind::Bmc]).await?;
     quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
@@ -205,7 +207,7 @@ pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Re
     let mut moved_s = began_s;
     let mut task = None;
     loop {
-        let BmcSystem { starting, updating, has_told_tasks, .. } =
+        let BmcComputerSystem { starting, updating, has_told_tasks, .. } =
             verify_machine_identity(machine).await?;
         // If this poll could not read the BMC's tasks, keep the last known update task, because a
         // BMC often stops responding while it writes firmware.

@@ -2,15 +2,16 @@
 //! is up again. Each step polls the machine, sends a restart request and watches the result.
 
 use super::action_context::{
-    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY, RESTORE_POLICY,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY,
+    RESTORE_POLICY,
 };
 use super::action_result::DeviceActionOutput;
 use super::{preconditions, quorum_guard, set_power};
 use crate::JobError;
 use serde_json::json;
-use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
-use tiebeam_devices::escalation_step::RebootEscalationStep;
-use tiebeam_devices::machine_status::{self, MachinePowerAndBootStatus};
+use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
+use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
 
 /// An escalation step whose request may have reached the machine.
@@ -20,7 +21,7 @@ struct AttemptedRebootEscalationStep {
     key: String,
     before: MachinePowerAndBootStatus,
     step: DeviceActionRequest,
-    sent: DeviceRequestDelivery,
+    sent: DeviceRequestDeliveryStatus,
     /// The cluster time, in seconds, of the log entry that started the restart request.
     began_s: u64,
 }
@@ -29,7 +30,7 @@ struct AttemptedRebootEscalationStep {
 /// status.
 type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachinePowerAndBootStatus, u64);
 
-struct DeviceRestartEscalation<'a> {
+struct RebootEscalationRunner<'a> {
     machine: &'a DeviceActionContext<'a>,
     job_output: &'a mut DeviceActionOutput,
     /// One message for each escalation step that failed.
@@ -47,7 +48,7 @@ pub(super) async fn restart_device(
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let status = machine.memoize("sight", prepare_outage_and_probe(machine)).await?;
-    let mut escalation = DeviceRestartEscalation {
+    let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
         failures: Vec::new(),
@@ -73,11 +74,11 @@ async fn prepare_outage_and_probe(
         quorum_guard::prepare_node_outage(machine).await?;
     }
     Ok(MachinePowerAndBootStatus::from_report(
-        &machine.probe_until_state_check_runs(&machine_status::CHECKS).await?,
+        &machine.probe_until_state_check_runs(&polled_machine_status::CHECKS).await?,
     ))
 }
 
-impl DeviceRestartEscalation<'_> {
+impl RebootEscalationRunner<'_> {
     async fn try_all_steps(&mut self) -> Result<(), JobError> {
         let rungs = self.machine.call.escalation_steps(self.machine.device);
         for (at, rung) in
@@ -151,7 +152,7 @@ impl DeviceRestartEscalation<'_> {
                 preconditions::prepare_send_and_choose_node(machine),
             )
             .await?;
-        if answer.sent == DeviceRequestDelivery::NotSent {
+        if answer.sent == DeviceRequestDeliveryStatus::NotSent {
             return Ok(self.record_failure(rung, &answer.message));
         }
         let expires_us =
@@ -203,7 +204,7 @@ impl DeviceRestartEscalation<'_> {
         let DeviceActionRequest::Cycle { feeds, .. } = &attempt.step else {
             return attempt.poll_until_outcome(machine, 1).await;
         };
-        self.is_left_off = attempt.sent != DeviceRequestDelivery::Complete;
+        self.is_left_off = attempt.sent != DeviceRequestDeliveryStatus::Complete;
         if self.is_left_off && !feeds.is_empty() {
             self.is_left_off = !self
                 .send_power_restore(
@@ -224,7 +225,7 @@ impl DeviceRestartEscalation<'_> {
             self.is_left_off = !self
                 .send_power_restore(
                     &format!("{key}-on"),
-                    DeviceActionRequest::Power(PowerRequest::On),
+                    DeviceActionRequest::Power(BmcPowerAction::On),
                 )
                 .await?;
         }
@@ -247,7 +248,7 @@ impl DeviceRestartEscalation<'_> {
             .send_at_most_once(key, (step, RESTORE_POLICY), self.machine.choose_sender_node())
             .await?
             .sent
-            == DeviceRequestDelivery::Complete)
+            == DeviceRequestDeliveryStatus::Complete)
     }
 
     async fn run_failure_notifier(&mut self, error: &str) -> Result<(), JobError> {
@@ -265,7 +266,11 @@ impl DeviceRestartEscalation<'_> {
         let answer = machine.send_at_most_once("tell", (step, EXTERNAL_POLICY), master).await?;
         self.record_failure(
             &RebootEscalationStep::Tell,
-            if answer.sent == DeviceRequestDelivery::Complete { "done" } else { &answer.message },
+            if answer.sent == DeviceRequestDeliveryStatus::Complete {
+                "done"
+            } else {
+                &answer.message
+            },
         );
         Ok(())
     }
@@ -302,7 +307,7 @@ impl AttemptedRebootEscalationStep {
         machine: &DeviceActionContext<'_>,
         nth: u32,
     ) -> Result<RestartOutcomeAndStatus, JobError> {
-        if self.sent == DeviceRequestDelivery::Complete
+        if self.sent == DeviceRequestDeliveryStatus::Complete
             && matches!(self.step, DeviceActionRequest::Cycle { .. })
         {
             // A completed power cycle has already read the power state as off, so record the
@@ -313,7 +318,8 @@ impl AttemptedRebootEscalationStep {
         let mut watch = self.rebuild_restart_tracker(machine, since_s);
         let is_by_bmc =
             matches!(&self.step, DeviceActionRequest::Cycle { feeds, .. } if feeds.is_empty());
-        watch.may_be_off = is_by_bmc && self.sent != DeviceRequestDelivery::Complete && nth == 1;
+        watch.may_be_off =
+            is_by_bmc && self.sent != DeviceRequestDeliveryStatus::Complete && nth == 1;
         let poll = async {
             loop {
                 let status = machine.probe_status().await?;

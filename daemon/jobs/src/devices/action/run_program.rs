@@ -1,14 +1,14 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
-use super::action_context::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
+use super::action_context::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus};
 use super::action_result::DeviceActionOutput;
 use super::preconditions;
 use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::device_action::DeviceCommandStopAndPermitFlags;
-use tiebeam_devices::action_request::DeviceActionRequest;
+use tiebeam_core::device_action::DeviceCommandExecutionFlags;
+use tiebeam_devices::probe_action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// Number of trailing bytes of the program's output that the job's result includes. The command's
@@ -31,7 +31,7 @@ pub(super) async fn run_device_program(
     // not assume that the program has ended just because the request's deadline has passed.
     let request = (
         DeviceActionRequest::Program { program, words: BTreeMap::new() },
-        DeviceCommandStopAndPermitFlags { expires: false, ..DEVICE_POLICY },
+        DeviceCommandExecutionFlags { expires: false, ..DEVICE_POLICY },
     );
     let answer = machine
         .send_at_most_once("run", request, preconditions::prepare_send_and_choose_node(machine))
@@ -40,10 +40,10 @@ pub(super) async fn run_device_program(
     job_output.by = Some(json!(name));
     job_output.output = Some(answer.output[start..].to_owned());
     match answer.sent {
-        DeviceRequestDelivery::Complete if rekeys => repin_host_key(machine, boot).await,
-        DeviceRequestDelivery::Complete => Ok(()),
-        DeviceRequestDelivery::InDoubt => Err(JobError::Indeterminate(answer.message)),
-        DeviceRequestDelivery::NotSent | DeviceRequestDelivery::Partial => {
+        DeviceRequestDeliveryStatus::Complete if rekeys => repin_host_key(machine, boot).await,
+        DeviceRequestDeliveryStatus::Complete => Ok(()),
+        DeviceRequestDeliveryStatus::InDoubt => Err(JobError::Indeterminate(answer.message)),
+        DeviceRequestDeliveryStatus::NotSent | DeviceRequestDeliveryStatus::Partial => {
             Err(JobError::Failed(answer.message))
         }
     }

@@ -2,16 +2,16 @@
 //! BMC's response.
 
 use super::action_context::{
-    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
     failed_check_to_job_error,
 };
 use super::action_result::DeviceActionOutput;
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckResult;
+use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// Maximum number of requests for one power change, because busy BMCs drop some.
@@ -20,7 +20,7 @@ const REQUESTS_MAX: u32 = 5;
 /// Performs `device_power` with on, off or soft_off.
 pub(super) async fn set_power(
     machine: &DeviceActionContext<'_>,
-    to: PowerRequest,
+    to: BmcPowerAction,
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let entry = &machine.device.entry;
@@ -33,7 +33,7 @@ pub(super) async fn set_power(
     job_output.power = Some(machine.memoize("before", before).await?.1);
     // Send a soft power-off only once. It acts like a press of the power button, so a second
     // request could start a machine that has just shut down.
-    let (attempts_max, wait_s) = if to == PowerRequest::SoftOff {
+    let (attempts_max, wait_s) = if to == BmcPowerAction::SoftOff {
         (1, entry.boot_timeout_s())
     } else {
         (REQUESTS_MAX, entry.shutdown_timeout_s())
@@ -52,7 +52,7 @@ pub(super) async fn set_power(
             )
             .await?;
         last_message = answer.message;
-        if answer.sent == DeviceRequestDelivery::NotSent {
+        if answer.sent == DeviceRequestDeliveryStatus::NotSent {
             return Err(JobError::Failed(last_message));
         }
         job_output.sent = Some(nth);
@@ -62,7 +62,7 @@ pub(super) async fn set_power(
             .await?;
         let unread = |failure| format!("the power cannot be read after the request: {failure}");
         job_output.power = Some(power.map_err(|failure| JobError::Indeterminate(unread(failure)))?);
-        if answer.sent == DeviceRequestDelivery::InDoubt
+        if answer.sent == DeviceRequestDeliveryStatus::InDoubt
             && job_output.power_state() != to.resulting_power_state()
         {
             return Err(JobError::Indeterminate(last_message));
@@ -85,13 +85,13 @@ pub(super) async fn power_back_on(
         machine
             .send_at_most_once(
                 &key,
-                (DeviceActionRequest::Power(PowerRequest::On), RESTORE_POLICY),
+                (DeviceActionRequest::Power(BmcPowerAction::On), RESTORE_POLICY),
                 machine.choose_sender_node(),
             )
             .await?;
         let read = wait_for_power_state(
             machine,
-            PowerRequest::On,
+            BmcPowerAction::On,
             machine.device.entry.shutdown_timeout_s(),
         );
         if machine.memoize(&key, read).await?.1 == Ok(json!("on")) {
@@ -105,7 +105,7 @@ pub(super) async fn power_back_on(
 /// that polled, and the last state.
 async fn wait_for_power_state(
     machine: &DeviceActionContext<'_>,
-    to: PowerRequest,
+    to: BmcPowerAction,
     wait_s: u64,
 ) -> Result<(u32, DeviceCheckResult), JobError> {
     let began_s = machine.now_s();

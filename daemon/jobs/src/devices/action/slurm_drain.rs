@@ -1,8 +1,8 @@
 //! Drains a machine in Slurm before an action, and resumes it afterwards.
 
 use super::action_context::{
-    DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY, GAVE_UP_KEY,
-    RESTORE_POLICY,
+    DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
+    GAVE_UP_KEY, RESTORE_POLICY,
 };
 use super::action_params::DURATION_MAX_S;
 use super::{preconditions, quorum_guard};
@@ -10,11 +10,11 @@ use crate::JobError;
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::action_request::{
+use tiebeam_devices::check_kind::DeviceCheckKind;
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::probe_action_request::{
     DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::slurm_node_state;
 use tiebeam_proto::Outcome;
@@ -65,7 +65,7 @@ impl DeviceSlurmStatus {
 pub(crate) async fn query_slurm_status(
     machine: &DeviceActionContext<'_>,
     max_age_s: u64,
-) -> Result<DeviceSlurmStatus, DeviceHealthCheckReadFailure> {
+) -> Result<DeviceSlurmStatus, DeviceCheckFailure> {
     let entry = &machine.device.entry;
     let target = &machine.device.target;
     entry.scheduler.ok_or_else(|| {
@@ -137,7 +137,7 @@ pub(crate) async fn send_drain_request(
         let answer = machine
             .send_at_most_once(&format!("{key}-{attempt}"), (step.clone(), policy), actor)
             .await?;
-        if answer.sent == DeviceRequestDelivery::Complete || attempt == ATTEMPTS_MAX {
+        if answer.sent == DeviceRequestDeliveryStatus::Complete || attempt == ATTEMPTS_MAX {
             return Ok(answer);
         }
         attempt += 1;
@@ -162,7 +162,7 @@ pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Res
     };
     let began_s = machine.memoize("draining", begin).await?;
     match send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await? {
-        DeviceRequestResult { sent: DeviceRequestDelivery::Complete, .. } => {
+        DeviceRequestResult { sent: DeviceRequestDeliveryStatus::Complete, .. } => {
             machine
                 .memoize(
                     "drained",
@@ -231,7 +231,7 @@ pub(crate) async fn revert_drain(
     // machine.
     machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let answer = send_drain_request(machine, "undrain", SlurmDrainRequest::Undrain).await?;
-    if answer.sent != DeviceRequestDelivery::Complete {
+    if answer.sent != DeviceRequestDeliveryStatus::Complete {
         machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
     }
     Ok(())
@@ -252,10 +252,10 @@ pub(crate) async fn resume_in_slurm_if_requested(
 pub(crate) async fn resume_in_slurm(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
     let DeviceRequestResult { sent, message: said, .. } =
         send_drain_request(machine, "resume", SlurmDrainRequest::Resume).await?;
-    if sent != DeviceRequestDelivery::Complete {
+    if sent != DeviceRequestDeliveryStatus::Complete {
         return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
     }
-    let still_drained = said.starts_with(tiebeam_devices::action_request::REASON_KEPT);
+    let still_drained = said.starts_with(tiebeam_devices::probe_action_request::REASON_KEPT);
     if still_drained {
         machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
     }

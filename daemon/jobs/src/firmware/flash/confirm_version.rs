@@ -1,17 +1,17 @@
 //! Confirms a firmware update: the machine is up again, and three polls report the same version.
 
-use super::super::inventory::BmcSystemAndFirmware;
+use super::super::inventory::BmcFirmwarePollResult;
 use super::super::out_of_service;
 use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::FirmwareFlashState;
 use super::restart;
 use crate::JobError;
 use crate::devices::action::quorum_guard;
-use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, ObservedFirmwareVersion, STALE_VERSION_POLLS,
 };
+use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 
 /// The running version and the BMC's last message. `None` if the machine stays powered off.
 type PolledFirmwareVersion = Option<(ObservedFirmwareVersion, Option<String>)>;
@@ -20,8 +20,12 @@ type PolledFirmwareVersion = Option<(ObservedFirmwareVersion, Option<String>)>;
 pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<String, JobError> {
     let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
     if found.is_none() {
-        restart::send_with_retry(operation, "revive", DeviceActionRequest::Power(PowerRequest::On))
-            .await?;
+        restart::send_with_retry(
+            operation,
+            "revive",
+            DeviceActionRequest::Power(BmcPowerAction::On),
+        )
+        .await?;
         found = operation
             .machine
             .memoize("runs-revived", poll_stable_version(operation, false))
@@ -78,7 +82,7 @@ fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {
 /// a new boot id proves a restart.
 async fn unconfirmed_reason(
     operation: &FirmwareFlashState<'_>,
-    polled: &BmcSystemAndFirmware,
+    polled: &BmcFirmwarePollResult,
 ) -> Result<Option<String>, JobError> {
     if should_be_powered_on(operation) && !polled.has_power_state("on") {
         return Ok(Some("its power is not on".to_owned()));

@@ -1,23 +1,23 @@
 //! The state that the steps of one update share: progress, deadline and polling.
 
-use super::super::inventory::{self, BmcSystemAndFirmware};
+use super::super::inventory::{self, BmcFirmwarePollResult};
 use super::super::poll_timer::FirmwarePollTimer;
-use super::super::update_options::flash_limit_s;
+use super::super::shared_job_params::flash_limit_s;
 use super::preflight::DeviceStateBeforeFlash;
 use crate::JobError;
 use crate::devices::action::action_context::{DeviceActionContext, DeviceRequestResult};
 use crate::devices::action::{preconditions, quorum_guard};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
-use tiebeam_devices::action_request::BmcFirmwareUpdateResponse;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceHealthCheckReadFailure};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{
     ObservedFirmwareVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
 };
 use tiebeam_devices::firmware::image::{FirmwareComponentKind, FirmwareImageMetadata};
+use tiebeam_devices::probe_action_request::BmcFirmwareUpdateResponse;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// The key under which the job memoizes the hash (pin) of the BMC's new TLS public key.
@@ -124,7 +124,7 @@ impl<'a> FirmwareFlashState<'a> {
     /// Classifies the firmware version that this poll reports for the target being updated.
     pub fn classify_running_version(
         &self,
-        polled: &BmcSystemAndFirmware,
+        polled: &BmcFirmwarePollResult,
     ) -> Option<ObservedFirmwareVersion> {
         ObservedFirmwareVersion::from_polls(
             self.image,
@@ -170,7 +170,7 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Polls the BMC, and retries until it responds.
-    pub async fn poll_bmc(&self) -> Result<BmcSystemAndFirmware, JobError> {
+    pub async fn poll_bmc(&self) -> Result<BmcFirmwarePollResult, JobError> {
         let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let wait = self.start_poll_timer();
         let mut denied = None;
@@ -219,7 +219,7 @@ impl<'a> FirmwareFlashState<'a> {
 
     /// Accepts the BMC's new TLS key if the BMC still reports the same UUID and serial number.
     /// Otherwise returns the failure.
-    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceHealthCheckReadFailure>, JobError> {
+    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceCheckFailure>, JobError> {
         let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_bmc_pin(None);
         unpinned.target.ssh = None;

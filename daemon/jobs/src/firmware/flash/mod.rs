@@ -13,17 +13,17 @@ pub use flash_state::parse_update_response;
 pub use preflight::poll_full_inventory;
 
 use super::image_and_plan_lookup;
-use super::update_options::{self, ACT_PARAMS};
+use super::shared_job_params::{self, ACT_PARAMS};
 use crate::devices::action::action_context::{
-    DeviceActionContext, DeviceRequestDelivery, GAVE_UP_KEY, RESTORE_POLICY,
+    DeviceActionContext, DeviceRequestDeliveryStatus, GAVE_UP_KEY, RESTORE_POLICY,
 };
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use flash_state::FirmwareFlashState;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
+use tiebeam_devices::probe_action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -48,7 +48,7 @@ struct FirmwareWriteAttemptsOutput {
 
 /// The job function of `firmware_flash`.
 pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
-    let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let (mut registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let image = image_and_plan_lookup::find_image(&run.state(), run.params())?;
     if image.required_restart() == FirmwareRestartKind::Outlet {
         registry =
@@ -59,7 +59,7 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
         FirmwareFlashOutput { to: image.version.clone(), ..FirmwareFlashOutput::default() };
     let ended = async {
         let ends_s = machine.memoize_cluster_time("began").await?
-            + update_options::flash_limit_s(run.params());
+            + shared_job_params::flash_limit_s(run.params());
         let before =
             machine.memoize("before", preflight::run_preflight_checks(&machine, &image)).await?;
         output.from = Some(before.item.version.clone());
@@ -141,7 +141,7 @@ async fn abort_flash(
         let answer = machine
             .send_at_most_once("withdraw", (step, RESTORE_POLICY), machine.choose_sender_node())
             .await?;
-        if answer.sent == DeviceRequestDelivery::Complete {
+        if answer.sent == DeviceRequestDeliveryStatus::Complete {
             let text = format!("{why}; the task that waited in the BMC is deleted");
             return Ok(if (operation.may_be_off || operation.may_go_down) && !is_definite {
                 JobError::Indeterminate(text)

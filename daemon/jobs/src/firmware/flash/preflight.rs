@@ -1,27 +1,27 @@
 //! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
-use super::super::inventory::{self, BmcSystemAndFirmware};
+use super::super::inventory::{self, BmcFirmwarePollResult};
 use super::super::poll_timer::FirmwarePollTimer;
-use super::super::{preconditions, update_options};
+use super::super::{preconditions, shared_job_params};
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::preconditions::{self as acts, decline_if};
 use crate::devices::action::quorum_guard;
 use serde::{Deserialize, Serialize};
-use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::firmware::bmc_inventory::{FirmwareInventoryItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
 use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareRestartKind, images_from_config,
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, FirmwareSelectionOptions};
-use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
+use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
 pub struct DeviceStateBeforeFlash {
-    pub seen: BmcSystemAndFirmware,
+    pub seen: BmcFirmwarePollResult,
     /// The inventory item of the firmware target to update.
     pub item: FirmwareInventoryItem,
     /// The machine's status, including whether an ssh login works and the boot id.
@@ -31,7 +31,7 @@ pub struct DeviceStateBeforeFlash {
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
 pub async fn poll_full_inventory(
     machine: &DeviceActionContext<'_>,
-) -> Result<BmcSystemAndFirmware, JobError> {
+) -> Result<BmcFirmwarePollResult, JobError> {
     let mut failure_timer = None;
     loop {
         let failure =
@@ -66,7 +66,7 @@ pub async fn run_preflight_checks(
         .map_err(JobError::Declined)?
         .clone();
     let before = DeviceStateBeforeFlash { seen, item, sight: machine.probe_status().await? };
-    let request = update_options::image_selection_options(run.params());
+    let request = shared_job_params::image_selection_options(run.params());
     let running = &before.item.version;
     if image.matches_version(running) && !request.same {
         return Ok(before);
@@ -92,7 +92,7 @@ pub async fn run_preflight_checks(
 }
 
 fn find_firmware_target<'a>(
-    polled: &'a BmcSystemAndFirmware,
+    polled: &'a BmcFirmwarePollResult,
     target: &str,
 ) -> Result<&'a FirmwareInventoryItem, String> {
     let named = Vec::from_iter(

@@ -1,24 +1,24 @@
 //! Restarts a machine or its BMC to activate new firmware. The restart never escalates to a harder
 //! reset, which could cut the power during a write.
 
-use super::super::inventory::{self, BmcSystemAndFirmware};
+use super::super::inventory::{self, BmcFirmwarePollResult};
 use super::super::preconditions;
 use super::flash_state::{FirmwareFlashState, parse_update_response};
 use super::write_image;
 use crate::JobError;
 use crate::devices::action::action_context::{
-    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult,
 };
 use crate::devices::action::{preconditions as acts, quorum_guard};
-use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateOperation, DeviceActionRequest, PowerRequest,
-};
-use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, ObservedFirmwareVersion};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
-use tiebeam_devices::machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::probe_action_request::{
+    BmcFirmwareUpdateOperation, BmcPowerAction, DeviceActionRequest,
+};
+use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_proto::Outcome;
 
 /// Prefix of the error for a task that failed after its write appeared to be complete.
@@ -74,7 +74,7 @@ async fn perform_restart(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
             DeviceActionRequest::Update(BmcFirmwareUpdateOperation::RestartBmc),
         )
         .await?;
-        if answer.sent == DeviceRequestDelivery::NotSent
+        if answer.sent == DeviceRequestDeliveryStatus::NotSent
             || parse_update_response(&answer).is_accepted() == Some(false)
         {
             return Err(restart_refused_error(
@@ -90,7 +90,7 @@ async fn perform_restart(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
     (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, status.boot);
     operation.may_go_down = false;
     if is_off {
-        send_with_retry(operation, "on", DeviceActionRequest::Power(PowerRequest::On)).await?;
+        send_with_retry(operation, "on", DeviceActionRequest::Power(BmcPowerAction::On)).await?;
         operation.may_be_off = false;
     }
     Ok(())
@@ -198,7 +198,7 @@ async fn wait_until_restart_ready(
 /// Fails if the BMC's task has failed while the job was waiting for the restart.
 fn fail_if_bmc_task_failed(
     operation: &FirmwareFlashState<'_>,
-    polled: &BmcSystemAndFirmware,
+    polled: &BmcFirmwarePollResult,
 ) -> Result<(), JobError> {
     let is_own = |task: &&BmcTask| match task.is_service_state {
         true => !operation.before.seen.firmware.tasks.contains(task),
@@ -238,7 +238,7 @@ pub async fn send_with_retry(
 ) -> Result<DeviceRequestResult, JobError> {
     let takes_down = !matches!(
         step,
-        DeviceActionRequest::Update(_) | DeviceActionRequest::Power(PowerRequest::On)
+        DeviceActionRequest::Update(_) | DeviceActionRequest::Power(BmcPowerAction::On)
     );
     let mut nth = 1;
     loop {
@@ -252,7 +252,7 @@ pub async fn send_with_retry(
             .machine
             .send_at_most_once(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
             .await?;
-        if answer.sent != DeviceRequestDelivery::NotSent
+        if answer.sent != DeviceRequestDeliveryStatus::NotSent
             || answer.output.starts_with("refused: the BMC")
             || nth == TRIES
         {
@@ -275,21 +275,22 @@ async fn shut_down_or_reboot(
     let mut step = match operation.image.required_restart() {
         FirmwareRestartKind::Outlet => request_for(RebootEscalationStep::Outlet)?,
         FirmwareRestartKind::Host if status.boot.is_some() => DeviceActionRequest::Ssh,
-        _ => DeviceActionRequest::Power(PowerRequest::SoftOff),
+        _ => DeviceActionRequest::Power(BmcPowerAction::SoftOff),
     };
     let mut answer = send_with_retry(operation, "restart", step.clone()).await?;
-    if answer.sent == DeviceRequestDelivery::NotSent && answer.message.contains("offers only") {
+    if answer.sent == DeviceRequestDeliveryStatus::NotSent && answer.message.contains("offers only")
+    {
         step = request_for(RebootEscalationStep::Cycle)?;
         answer = send_with_retry(operation, "cycle", step.clone()).await?;
     }
     match &step {
-        _ if answer.sent == DeviceRequestDelivery::NotSent
+        _ if answer.sent == DeviceRequestDeliveryStatus::NotSent
             || answer.output.contains("never read off") =>
         {
             Err(restart_refused_error("the restart is refused", &answer.message))
         }
         DeviceActionRequest::Cycle { feeds, .. }
-            if answer.sent != DeviceRequestDelivery::Complete && !feeds.is_empty() =>
+            if answer.sent != DeviceRequestDeliveryStatus::Complete && !feeds.is_empty() =>
         {
             send_with_retry(operation, "feed", DeviceActionRequest::Feed(feeds.clone())).await?;
             Ok(false)
@@ -304,7 +305,7 @@ async fn shut_down_or_reboot(
             // the system was booting.
             let may_be_missed = !is_down
                 && !status.is_up()
-                && answer.sent == DeviceRequestDelivery::Complete
+                && answer.sent == DeviceRequestDeliveryStatus::Complete
                 && !is_http_4xx_response(&answer);
             if may_be_missed && machine.memoize("at-rest", is_bmc_idle(operation)).await? {
                 answer = send_with_retry(operation, "restart-again", step.clone()).await?;
@@ -372,10 +373,10 @@ pub async fn restore_power_state(operation: &FirmwareFlashState<'_>) -> Result<(
             let answer = send_with_retry(
                 operation,
                 "off",
-                DeviceActionRequest::Power(PowerRequest::SoftOff),
+                DeviceActionRequest::Power(BmcPowerAction::SoftOff),
             )
             .await?;
-            let is_off = answer.sent != DeviceRequestDelivery::NotSent
+            let is_off = answer.sent != DeviceRequestDeliveryStatus::NotSent
                 && machine.memoize("off", wait_until_down(operation, None)).await?;
             if !is_off {
                 return Err(JobError::Failed(format!("it is left on ({})", answer.message)));

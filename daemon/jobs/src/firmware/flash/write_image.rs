@@ -6,23 +6,23 @@ use super::super::image_replicas;
 use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
-use crate::devices::action::action_context::{DEVICE_POLICY, DeviceRequestDelivery};
+use crate::devices::action::action_context::{DEVICE_POLICY, DeviceRequestDeliveryStatus};
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcImageUploadRequest,
-    DeviceActionRequest,
-};
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{
-    AGREEING_POLLS, FETCH_POLLS, FirmwareWriteOutcome, ObservedFirmwareVersion,
-    StepAfterImageTransfer, UNRESPONSIVE_POLLS, upload_completeness_from_status,
+    AGREEING_POLLS, FETCH_POLLS, FirmwareTransferRetryDecision, FirmwareWriteOutcome,
+    ObservedFirmwareVersion, UNRESPONSIVE_POLLS, upload_completeness_from_status,
 };
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareDownloadUrlParts, FirmwareImageStoreRequest, FirmwareTransferAttemptId,
-    ImageDownloadCompleteness,
+    FirmwareTransferCompleteness,
+};
+use tiebeam_devices::probe_action_request::{
+    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcImageUploadRequest,
+    DeviceActionRequest,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -36,7 +36,7 @@ const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
 /// The outcome of a write attempt, with the BMC's tasks at that time. This value is persisted.
 #[derive(Serialize, Deserialize)]
-struct WriteOutcomeAndBmcTasks(FirmwareWriteOutcome, Vec<BmcTask>);
+struct FirmwareWriteAttemptResult(FirmwareWriteOutcome, Vec<BmcTask>);
 
 /// A write attempt whose request has been sent.
 struct InFlightFirmwareWrite {
@@ -73,7 +73,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
                 sender,
             )
             .await?;
-        if answer.sent == DeviceRequestDelivery::NotSent {
+        if answer.sent == DeviceRequestDeliveryStatus::NotSent {
             operation.attempts.push(answer.message);
             continue;
         }
@@ -86,7 +86,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         (operation.task, operation.may_write) = (sending.response.task.clone(), true);
         unavailable += u32::from(sending.response.status == Some(503));
         retry_after_s = sending.response.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
-        let (WriteOutcomeAndBmcTasks(written, tasks), next) =
+        let (FirmwareWriteAttemptResult(written, tasks), next) =
             sending.await_outcome(operation).await?;
         let (FirmwareWriteOutcome::Refused(why)
         | FirmwareWriteOutcome::NotTaken(why)
@@ -99,7 +99,7 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         operation.may_write = false;
         operation.attempts.push(why);
         known.extend(tasks);
-        if next == StepAfterImageTransfer::GiveUp {
+        if next == FirmwareTransferRetryDecision::GiveUp {
             break;
         }
     }
@@ -231,17 +231,17 @@ impl InFlightFirmwareWrite {
     async fn await_outcome(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Result<(WriteOutcomeAndBmcTasks, StepAfterImageTransfer), JobError> {
+    ) -> Result<(FirmwareWriteAttemptResult, FirmwareTransferRetryDecision), JobError> {
         let machine = operation.machine;
         let nth = self.attempt.nth;
         let message = format!("the BMC answers {}", self.response.said);
         let mut watched =
             match self.response.status.filter(|_| self.response.is_accepted() == Some(false)) {
                 Some(status) if BUSY_STATUSES.contains(&status) => {
-                    WriteOutcomeAndBmcTasks(FirmwareWriteOutcome::NotTaken(message), Vec::new())
+                    FirmwareWriteAttemptResult(FirmwareWriteOutcome::NotTaken(message), Vec::new())
                 }
                 Some(_) => {
-                    WriteOutcomeAndBmcTasks(FirmwareWriteOutcome::Refused(message), Vec::new())
+                    FirmwareWriteAttemptResult(FirmwareWriteOutcome::Refused(message), Vec::new())
                 }
                 None => {
                     machine
@@ -253,7 +253,7 @@ impl InFlightFirmwareWrite {
                 }
             };
         if watched.0 == FirmwareWriteOutcome::Yes {
-            return Ok((watched, StepAfterImageTransfer::Watch));
+            return Ok((watched, FirmwareTransferRetryDecision::Watch));
         }
         let served =
             machine.memoize(&format!("given-{nth}"), self.revoke_download_url(operation)).await?;
@@ -264,9 +264,9 @@ impl InFlightFirmwareWrite {
             (&watched.0, self.response.status),
             (FirmwareWriteOutcome::Refused(_), Some(400..500))
         ) {
-            return Ok((watched, StepAfterImageTransfer::GiveUp));
+            return Ok((watched, FirmwareTransferRetryDecision::GiveUp));
         }
-        if watched.0.next_step(served) == StepAfterImageTransfer::Watch {
+        if watched.0.next_step(served) == FirmwareTransferRetryDecision::Watch {
             if self.response.is_accepted() == Some(false) {
                 let message = &self.response.said;
                 machine
@@ -286,7 +286,7 @@ impl InFlightFirmwareWrite {
     async fn revoke_download_url(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Result<Option<ImageDownloadCompleteness>, JobError> {
+    ) -> Result<Option<FirmwareTransferCompleteness>, JobError> {
         let Some(FirmwareDownloadUrlParts { node, .. }) = self.offer else {
             return Ok(Some(upload_completeness_from_status(self.response.status)));
         };
@@ -328,7 +328,7 @@ impl InFlightFirmwareWrite {
         &self,
         operation: &FirmwareFlashState<'_>,
         is_open: bool,
-    ) -> Result<WriteOutcomeAndBmcTasks, JobError> {
+    ) -> Result<FirmwareWriteAttemptResult, JobError> {
         let wait = operation.start_poll_timer();
         let mut quiet = operation.start_poll_timer();
         let mut known = self.earlier_tasks.clone();
@@ -388,7 +388,7 @@ impl InFlightFirmwareWrite {
             };
             if let Some(written) = written {
                 operation.machine.ensure_not_stopped()?;
-                return Ok(WriteOutcomeAndBmcTasks(written, tasks.clone()));
+                return Ok(FirmwareWriteAttemptResult(written, tasks.clone()));
             }
             operation.sleep_until_next_poll(wait, 10, "its BMC shows no task at work").await?;
         }
@@ -398,7 +398,7 @@ impl InFlightFirmwareWrite {
     async fn query_download_progress(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Option<ImageDownloadCompleteness> {
+    ) -> Option<FirmwareTransferCompleteness> {
         let node = self.offer.as_ref()?.node;
         image_replicas::send_image_store_request(
             operation.machine.run,
@@ -414,10 +414,10 @@ impl InFlightFirmwareWrite {
     fn decide_outcome(
         &self,
         own_task: Option<&BmcTask>,
-        served: Option<ImageDownloadCompleteness>,
+        served: Option<FirmwareTransferCompleteness>,
         quiet: FirmwarePollTimer<'_>,
     ) -> Option<FirmwareWriteOutcome> {
-        let patience = if served == Some(ImageDownloadCompleteness::Nothing) {
+        let patience = if served == Some(FirmwareTransferCompleteness::Nothing) {
             FETCH_POLLS
         } else {
             UNRESPONSIVE_POLLS
@@ -426,15 +426,17 @@ impl InFlightFirmwareWrite {
             (Some(task), _) if task.phase == BmcTaskPhase::Failed => FirmwareWriteOutcome::Failed(
                 format!("the BMC says: {}{}", task.said, self.transfer_error_suffix(served)),
             ),
-            (Some(_), Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
+            (Some(_), Some(FirmwareTransferCompleteness::Whole) | None) => {
+                FirmwareWriteOutcome::Yes
+            }
             // A BMC may use range requests to download only its own part of a multi-model file.
-            (Some(task), Some(ImageDownloadCompleteness::Part))
+            (Some(task), Some(FirmwareTransferCompleteness::Part))
                 if task.phase == BmcTaskPhase::Done =>
             {
                 FirmwareWriteOutcome::Yes
             }
             _ if !quiet.has_elapsed_poll_intervals(patience) => return None,
-            (None, Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
+            (None, Some(FirmwareTransferCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
             // Treat the image as accepted if its BMC task is still unfinished, even without a
             // complete download. Some BMCs download the image only during the restart.
             (Some(task), _) if task.is_unfinished() => FirmwareWriteOutcome::Yes,
@@ -446,15 +448,15 @@ impl InFlightFirmwareWrite {
         })
     }
 
-    fn transfer_error_suffix(&self, served: Option<ImageDownloadCompleteness>) -> String {
+    fn transfer_error_suffix(&self, served: Option<FirmwareTransferCompleteness>) -> String {
         match (served, &self.offer) {
             (
-                Some(ImageDownloadCompleteness::Nothing),
+                Some(FirmwareTransferCompleteness::Nothing),
                 Some(FirmwareDownloadUrlParts { address, .. }),
             ) => {
                 format!("; nothing was ever asked for at {address}")
             }
-            (Some(ImageDownloadCompleteness::Part), _) => "; the fetch broke off".to_owned(),
+            (Some(FirmwareTransferCompleteness::Part), _) => "; the fetch broke off".to_owned(),
             _ => String::new(),
         }
     }

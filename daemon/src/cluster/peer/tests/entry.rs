@@ -151,7 +151,7 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     assert!(one.inbox.outages().is_empty() && one.peers.is_connected(three.id));
     // The node rejoins with the next incarnation. Its old certificate is still refused.
     let again = Identity { incarnation: 2, ..two.seed.identity.clone() };
-    let next = PeerAddressAndKey { raft_id: again.raft_id(), ..two.seed.peer_address() };
+    let next = PeerDialTarget { raft_id: again.raft_id(), ..two.seed.peer_address() };
     one.set_members(vec![three.seed.peer_address(), next]);
     let before = one.refused_count();
     eventually_async("the old one tries again", async || one.refused_count() > before).await;

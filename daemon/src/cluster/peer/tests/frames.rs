@@ -77,7 +77,7 @@ async fn the_largest_frame_arrives_and_a_larger_one_is_not_sent() {
 async fn a_restarting_member_is_reported_once_and_reconnected() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
-    let known: Vec<PeerAddressAndKey> = nodes.iter().map(|node| node.seed.peer_address()).collect();
+    let known: Vec<PeerDialTarget> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let two = nodes.pop().expect("two");
     let one = nodes.pop().expect("one");
     one.peers.record_shutdown_notice(two.id);

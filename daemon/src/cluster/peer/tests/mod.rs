@@ -19,7 +19,7 @@ use std::time::SystemTime;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually_async;
-use tiebeamd_front::tls_handshake::PeerAcceptor;
+use tiebeamd_front::tls_handshake::PeerConnectionHandler;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -43,8 +43,8 @@ pub struct TestPeerConfig {
 }
 
 impl TestPeerConfig {
-    pub fn peer_address(&self) -> PeerAddressAndKey {
-        PeerAddressAndKey {
+    pub fn peer_address(&self) -> PeerDialTarget {
+        PeerDialTarget {
             raft_id: self.identity.raft_id(),
             key_hash: public_key_hash(&self.key).expect("a hash"),
             address: self.address.to_string(),
@@ -86,16 +86,15 @@ impl PeerTestCa {
         TestPeerConfig { identity, key, certificate, address }
     }
 
-    pub fn tls(&self, seed: &TestPeerConfig) -> Arc<PeerTls> {
-        let tls = PeerTls::new(&seed.certificate, &seed.key, &self.0.ca);
+    pub fn tls(&self, seed: &TestPeerConfig) -> Arc<ReloadablePeerTlsConfig> {
+        let tls = ReloadablePeerTlsConfig::new(&seed.certificate, &seed.key, &self.0.ca);
         Arc::new(tls.unwrap_or_else(|error| panic!("{}", report::chain(&error))))
     }
 
     /// Starts members 1 to `count` and waits until they are all connected.
     pub async fn start_cluster(&self, count: u32) -> Vec<RunningPeer> {
         let seeds: Vec<TestPeerConfig> = (1..=count).map(|node| self.new_member(node, 1)).collect();
-        let known: Vec<PeerAddressAndKey> =
-            seeds.iter().map(TestPeerConfig::peer_address).collect();
+        let known: Vec<PeerDialTarget> = seeds.iter().map(TestPeerConfig::peer_address).collect();
         let mut nodes = Vec::new();
         for seed in seeds {
             nodes.push(RunningPeer::start(self, seed, &known).await);
@@ -115,7 +114,7 @@ impl PeerTestCa {
 
 /// A member directory that tests can modify.
 pub struct FakePeerDirectory {
-    pub members: Mutex<Vec<PeerAddressAndKey>>,
+    pub members: Mutex<Vec<PeerDialTarget>>,
 }
 
 impl PeerMembershipSource for FakePeerDirectory {
@@ -123,7 +122,7 @@ impl PeerMembershipSource for FakePeerDirectory {
         CLUSTER.to_owned()
     }
 
-    fn other_members(&self) -> Vec<PeerAddressAndKey> {
+    fn other_members(&self) -> Vec<PeerDialTarget> {
         self.members.lock().expect("a lock").clone()
     }
 }
@@ -179,7 +178,7 @@ impl PeerMessageHandler for RecordingPeerService {
 pub struct RunningPeer {
     pub id: u64,
     pub seed: TestPeerConfig,
-    pub tls: Arc<PeerTls>,
+    pub tls: Arc<ReloadablePeerTlsConfig>,
     pub peers: Arc<Peers>,
     pub inbox: Arc<RecordingPeerService>,
     pub member_directory: Arc<FakePeerDirectory>,
@@ -192,7 +191,7 @@ impl RunningPeer {
     pub async fn start(
         site: &PeerTestCa,
         seed: TestPeerConfig,
-        known: &[PeerAddressAndKey],
+        known: &[PeerDialTarget],
     ) -> RunningPeer {
         let listener = TcpListener::bind(seed.address).await.expect("the port");
         let mut node = RunningPeer::without_listener(site, seed, known);
@@ -204,7 +203,7 @@ impl RunningPeer {
     pub fn without_listener(
         site: &PeerTestCa,
         seed: TestPeerConfig,
-        known: &[PeerAddressAndKey],
+        known: &[PeerDialTarget],
     ) -> RunningPeer {
         let id = seed.identity.raft_id();
         let others = known.iter().filter(|one| one.raft_id != id).cloned().collect();
@@ -232,7 +231,7 @@ impl RunningPeer {
         self.member_directory.other_members().iter().map(|member| member.raft_id).collect()
     }
 
-    pub fn set_members(&self, members: Vec<PeerAddressAndKey>) {
+    pub fn set_members(&self, members: Vec<PeerDialTarget>) {
         *self.member_directory.members.lock().expect("a lock") = members;
         self.peers.refresh();
     }

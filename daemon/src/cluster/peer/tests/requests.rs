@@ -56,7 +56,7 @@ async fn waiting_requests_do_not_block_other_requests() {
 async fn requests_to_a_restarted_member_use_a_new_connection() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
-    let known: Vec<PeerAddressAndKey> = nodes.iter().map(|node| node.seed.peer_address()).collect();
+    let known: Vec<PeerDialTarget> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let two = nodes.pop().expect("two");
     let one = nodes.pop().expect("one");
     let id = two.id;

@@ -1,0 +1,137 @@
+//! Permits, which authorize specific jobs on specific devices or paths of the configuration.
+//!
+//! When a call is admitted, the permits that authorize it are stored in the call's
+//! [`PermitsCoveringJob`]. The actions and devices of a permit never change. When the log
+//! entry is applied, the state machine checks that one of those permits is still valid and counts
+//! one use of it, so two masters cannot both spend the same remaining use.
+
+use crate::credential_expiry::ClusterAndWallTime;
+use crate::device_action::PermitsCoveringJob;
+use crate::replicated_state::State;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::time::Time;
+
+/// The groups whose members issue permits and may run device actions without a permit.
+pub const ISSUERS: &[&str] = &["root", "exaadm"];
+
+/// A right to perform specific actions on specific devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// The permit's holder: a user name, or `group:` followed by a group name.
+    pub to: String,
+    /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
+    pub may: Vec<String>,
+    /// Selectors of devices.
+    pub devices: Vec<String>,
+    /// The configuration paths below `app` that the permit covers. A permit lists either paths or
+    /// devices, never both.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+    /// Whether the holder may read the secrets at those paths.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reveal: bool,
+    /// The user who issued the permit.
+    pub by: String,
+    /// The permit's expiry, in microseconds of cluster time. In a job result that is not applied
+    /// yet, this field holds the permit's lifetime in microseconds instead.
+    pub expires_us: Option<u64>,
+    /// The expiry time by the wall clock.
+    pub until: Option<Time>,
+    /// The number of remaining uses. An action on one device is one use.
+    pub uses: Option<u64>,
+}
+
+/// The permits of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct IssuedAccessPermits {
+    /// The number of the last issued permit. Numbers are never reused, because records refer to
+    /// them.
+    pub last: u64,
+    /// The permits by number.
+    pub issued: OrdMap<u64, Permit>,
+}
+
+impl IssuedAccessPermits {
+    pub(crate) fn never_had_any(&self) -> bool {
+        self.last == 0
+    }
+
+    /// Stores a new permit.
+    pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
+        if id <= self.last {
+            return Err("another permit was issued at the same moment; call again".to_owned());
+        }
+        let expires_us = permit.expires_us.map(|lasts| clock_us.saturating_add(lasts));
+        self.issued.insert(id, Permit { expires_us, ..permit.clone() });
+        self.last = id;
+        Ok(())
+    }
+
+    /// Subtracts one from the remaining uses of the permit `id`, if its uses are limited.
+    pub(crate) fn consume_use(&mut self, id: u64) {
+        if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
+            *left = left.saturating_sub(1);
+        }
+    }
+}
+
+impl Permit {
+    /// Whether the permit is neither expired nor used up.
+    pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
+        self.uses != Some(0)
+            && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
+    }
+
+    /// The configuration path of the user or group that holds the permit, as section and name.
+    pub fn holder_config_path(&self) -> [&str; 2] {
+        self.to.strip_prefix("group:").map_or(["users", &self.to], |group| ["groups", group])
+    }
+}
+
+impl State {
+    /// Whether a user may issue permits and run device actions without a permit.
+    pub fn may_issue_permits(&self, user: &str) -> bool {
+        self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
+    }
+
+    /// The valid permits of a user.
+    pub fn valid_user_permits<'a>(
+        &'a self,
+        user: &str,
+        now: ClusterAndWallTime,
+    ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+        let is_held = move |permit: &Permit| match permit.holder_config_path() {
+            ["groups", group] => self.is_in_any_group(user, &[group]),
+            [_, name] => name == user,
+        };
+        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
+    }
+
+    /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
+    /// ones.
+    pub(crate) fn find_covering_permit(
+        &self,
+        user: &str,
+        scope: &PermitsCoveringJob,
+    ) -> Option<u64> {
+        let covering = self.valid_user_permits(user, self.last_entry_time());
+        let covering = covering.filter(|(id, _)| scope.permits.contains(id));
+        scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
+    }
+
+    /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
+    /// with the same name must not inherit a permit.
+    pub(crate) fn prune_permits(&mut self) {
+        // Check expiry by cluster time only, so that a wall clock that is briefly ahead cannot
+        // cause a valid permit to be deleted.
+        let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
+        let ended = self.permits.issued.iter().filter(|(_, permit)| {
+            let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
+            !(permit.is_valid(now) && has_holder && self.may_issue_permits(&permit.by))
+        });
+        for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.permits.issued.remove(&id);
+        }
+    }
+}

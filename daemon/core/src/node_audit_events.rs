@@ -1,0 +1,85 @@
+//! Observations that a node reports to the cluster: logins, its own start and stop, problems.
+//!
+//! A node spools its observations in a local file until State has them. Rows are numbered so that
+//! duplicates can be dropped. The file has a random name, so if it is lost, numbering restarts
+//! under a new name.
+
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::record::AuditRecord;
+use tiebeam_proto::time::Time;
+
+/// The tolerance for comparing two nodes' clocks, which allows for message delay.
+pub const CLOCK_SLACK_US: i64 = 2_000_000;
+
+/// Rows from one node's spool file, in ascending order.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeAuditEventBatch {
+    /// The reporting node.
+    pub node: u32,
+    /// The name of the spool file.
+    pub file: String,
+    pub rows: Vec<SpooledAuditEvent>,
+    /// The node's clock when it sent the rows.
+    pub sent: Time,
+}
+
+/// A numbered observation in a node's spool file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SpooledAuditEvent {
+    /// The row's number, which increases within a file.
+    pub number: u64,
+    /// The node's applied index at the time of the observation.
+    pub after: u64,
+    #[serde(flatten)]
+    pub fact: NodeAuditEvent,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeAuditEvent {
+    /// An access record, such as a login or a denied call.
+    Access(AuditRecord),
+    /// An event that happened without a job.
+    Event(NodeObservedClusterEvent),
+}
+
+/// An event as the node saw it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeObservedClusterEvent {
+    /// The event's name, as a single word.
+    pub event: String,
+    /// The node that the event is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u32>,
+    /// A second node involved in the event. For a new master, this is the previous master.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other: Option<u32>,
+    /// A machine-readable detail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// A human-readable detail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// The time of the event, by the observing node's clock.
+    pub time: Time,
+}
+
+/// The position of the last observation from a node's spool file that the replicated state has
+/// applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditSpoolCursor {
+    /// The name of the spool file.
+    pub file: String,
+    /// The number of the last row.
+    pub number: u64,
+}
+
+/// The maximum length of a spool file's name. It is limited because State stores the name.
+const NAME_BYTES_MAX: usize = 32;
+
+impl NodeAuditEventBatch {
+    /// Validates the spool file's name, which is input from a peer.
+    pub fn has_valid_file_name(&self) -> bool {
+        self.file.len() <= NAME_BYTES_MAX && self.file.bytes().all(|b| b.is_ascii_alphanumeric())
+    }
+}

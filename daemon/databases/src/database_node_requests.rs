@@ -1,0 +1,192 @@
+//! The one-off requests that jobs send to a node: an inspection, and commands on directories.
+
+use crate::backup_upgrade_node_requests::{
+    DatabaseBackupStoreOperation, LocalPostgresInstanceRef, PgUpgradeOptions,
+};
+use crate::database_config::ResolvedDatabase;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The oldest major version of PostgreSQL that the agent supports.
+pub const VERSION_MIN: u32 = 15;
+/// The error for a node without PostgreSQL.
+pub const NOT_INSTALLED: &str =
+    "PostgreSQL 15 or newer is not installed; on Debian: apt install postgresql";
+
+/// The settings file's section `databases`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DatabaseNodeSettings {
+    /// The directories in which volumes are created, by the disk's name.
+    pub disks: BTreeMap<String, PathBuf>,
+    /// The system user of all instances, if the daemon runs as root.
+    pub user: String,
+    /// Directories with PostgreSQL's programs. If empty, the usual places are searched.
+    pub programs: Vec<PathBuf>,
+}
+
+impl Default for DatabaseNodeSettings {
+    fn default() -> DatabaseNodeSettings {
+        let user = "postgres".to_owned();
+        DatabaseNodeSettings { disks: BTreeMap::new(), user, programs: Vec::new() }
+    }
+}
+
+/// A request about one volume on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DatabaseNodeRequest {
+    pub disk: String,
+    pub volume: String,
+    pub operation: DatabaseNodeOperation,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseNodeOperation {
+    /// Changes nothing, and prints a [`DatabasePlacementNodeFacts`].
+    Inspect {
+        ports: Vec<u16>,
+    },
+    /// Changes nothing, and prints PostgreSQL's error for each parameter that it refuses.
+    CheckParameters {
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
+    /// Checks whether the instance in this directory could start with this combination of
+    /// parameters. Prints the reason if it could not, and null otherwise. Changes nothing.
+    CheckStart {
+        directory: String,
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
+    CreateVolume,
+    /// Removes the volume's directory if it is empty.
+    RemoveVolume,
+    CreateInstance(NewPostgresDataDirOptions),
+    SetAdminPassword(DatabaseOwnerPasswordChange),
+    /// Stops the instance in this directory of the volume.
+    StopInstance {
+        directory: String,
+    },
+    /// Stops the instance, and removes its directory.
+    RemoveInstance {
+        directory: String,
+    },
+    Store {
+        remote_volume: String,
+        operation: DatabaseBackupStoreOperation,
+    },
+    /// Changes nothing, and prints the percentage that the instance's running backup has copied.
+    BackupProgress {
+        directory: String,
+    },
+    /// Makes a commit on the running primary, and waits until that commit is archived.
+    /// Point-in-time recovery needs a commit after its target time.
+    ArchiveCommit(LocalPostgresInstanceRef),
+    /// Changes no data, and prints an `PgUpgradeCheckResult`.
+    CheckUpgrade(PgUpgradeOptions),
+    /// Runs `pg_upgrade` to copy the stopped instance's data into a new data directory of a newer
+    /// PostgreSQL version.
+    Upgrade(PgUpgradeOptions),
+}
+
+impl DatabaseNodeOperation {
+    /// Whether the operation only reads, so that a job may run it without first recording it in the
+    /// raft log.
+    pub fn is_query(&self) -> bool {
+        use DatabaseNodeOperation::{
+            BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
+        };
+        matches!(
+            self,
+            Inspect { .. }
+                | CheckParameters { .. }
+                | CheckStart { .. }
+                | BackupProgress { .. }
+                | CheckUpgrade(_)
+                | Store { operation: DatabaseBackupStoreOperation::List { .. }, .. }
+        )
+    }
+
+    /// The time that the operation may take, in seconds.
+    pub fn timeout_s(&self) -> u64 {
+        match self {
+            DatabaseNodeOperation::CheckUpgrade(_) => 300,
+            DatabaseNodeOperation::Store { .. } if self.is_query() => 55,
+            DatabaseNodeOperation::Store { .. } | DatabaseNodeOperation::Upgrade(_) => 7 * 86_400,
+            _ if self.is_query() => 30,
+            _ => 3_600,
+        }
+    }
+}
+
+/// The options for creating a new data directory.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct NewPostgresDataDirOptions {
+    pub directory: String,
+    /// The id of the creating job, which names the new data directory until the agent moves it.
+    pub job: String,
+    pub version: u32,
+    pub database: String,
+    /// If this is `None`, the node's daemon fills in the stored password.
+    pub admin_password: Option<String>,
+    pub parameters: BTreeMap<String, String>,
+}
+
+impl NewPostgresDataDirOptions {
+    /// The options for a replacement data directory of an existing database. The stored admin
+    /// password is reused.
+    pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
+        NewPostgresDataDirOptions {
+            directory: database.directory_name(),
+            job,
+            version,
+            database: database.name.clone(),
+            admin_password: None,
+            parameters: database.tuning_parameters(),
+        }
+    }
+}
+
+impl std::fmt::Debug for NewPostgresDataDirOptions {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("NewPostgresDataDirOptions")
+            .field("job", &self.job)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A new password for the owner's role, on the running primary that has this port.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct DatabaseOwnerPasswordChange {
+    pub version: u32,
+    pub port: u16,
+    pub password: String,
+}
+
+impl std::fmt::Debug for DatabaseOwnerPasswordChange {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("DatabaseOwnerPasswordChange")
+            .field("port", &self.port)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The facts that decide whether a node can take a volume or an instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabasePlacementNodeFacts {
+    /// The installed major versions of PostgreSQL.
+    pub versions: Vec<u32>,
+    /// The path of the volume's directory.
+    pub directory: PathBuf,
+    /// The entries of the volume's directory. `None` if it does not exist.
+    pub entries: Option<Vec<String>>,
+    pub free_bytes: u64,
+    pub memory_bytes: u64,
+    /// The requested ports on which the node can listen.
+    pub free_ports: Vec<u16>,
+}

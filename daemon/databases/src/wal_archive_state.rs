@@ -1,0 +1,144 @@
+//! The WAL archive of a database: whether it is in use, and when the master must stop archiving to
+//! it.
+//!
+//! An archive covers one continuous generation of the data. It ends if the data is replaced, if
+//! backups move to another volume, or if the store is unreachable for too long. The next backup
+//! begins a new archive.
+
+use crate::database_config::ResolvedDatabase;
+use crate::database_health::DatabaseHealthView;
+use crate::size_units::parse_size;
+use serde::{Deserialize, Serialize};
+
+/// The size of a WAL segment, which no job changes.
+pub const SEGMENT_BYTES: u64 = 16 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalArchiveConfig {
+    /// The name of the remote volume.
+    pub volume: String,
+    /// The name of pgBackRest's stanza.
+    pub name: String,
+    /// Identifies the generation of the data that was archived. The archive is in use only while
+    /// this equals the `base` of the database's failover state.
+    pub base: u64,
+    /// The database's `backup_end_s` when the archive began. While the two values are equal, the
+    /// archive has no backup yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_backup_end_s: Option<i64>,
+    /// The time at which the master ended the archive, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+}
+
+/// The progress of a primary's archiver.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WalArchiverStatus {
+    pub waiting_segments: u64,
+    /// The number of unarchived WAL segments on the current primary's own timeline. After a
+    /// failover, most older segments that wait have already been archived by the former primary.
+    pub own_waiting_segments: u64,
+    /// The reason why no segment has been archived for a while.
+    pub error: Option<String>,
+}
+
+/// A WAL segment, as its file name gives it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalSegment {
+    pub timeline: u32,
+    /// The segment's first position, divided by [`SEGMENT_BYTES`].
+    pub number: u64,
+}
+
+impl WalSegment {
+    pub fn from_name(name: &str) -> Option<WalSegment> {
+        let part = |at: usize| u32::from_str_radix(name.get(at..at + 8)?, 16).ok();
+        let number = u64::from(part(8)?) * ((1 << 32) / SEGMENT_BYTES) + u64::from(part(16)?);
+        (name.len() == 24).then_some(WalSegment { timeline: part(0)?, number })
+    }
+}
+
+impl ResolvedDatabase {
+    /// The archive to which the primary sends its WAL.
+    pub fn active_wal_archive(&self) -> Option<&WalArchiveConfig> {
+        let base = self.failover.as_ref()?.base;
+        self.config
+            .archive
+            .as_ref()
+            .filter(|archive| archive.base == base && archive.ended.is_none())
+    }
+
+    /// The value of `wal_keep_size` in bytes. A number without a unit means megabytes.
+    fn wal_keep_bytes(&self) -> u64 {
+        let value = self.tuning_parameters().remove("wal_keep_size").unwrap_or_default();
+        let megabytes = value.parse::<u64>().ok().map(|count| count.saturating_mul(1 << 20));
+        megabytes.or_else(|| parse_size(&value)).unwrap_or_default()
+    }
+}
+
+impl DatabaseHealthView {
+    fn archiver_status(&self) -> Option<&WalArchiverStatus> {
+        self.database.active_wal_archive().and(self.primary()?.1.archiver.as_ref())
+    }
+
+    /// The WAL archive that the master must stop using, if any. This applies if its volume was
+    /// deleted, or if archiving fails and the backlog exceeds `wal_keep_size`. A larger backlog
+    /// would fill the primary's disk, and a failover would lose it.
+    pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
+        if self.database.lacks_archive_volume {
+            return self.database.active_wal_archive();
+        }
+        let archiver = self.archiver_status().filter(|archiver| archiver.error.is_some())?;
+        let waiting_bytes = archiver.own_waiting_segments * SEGMENT_BYTES;
+        self.database
+            .active_wal_archive()
+            .filter(|_| waiting_bytes > self.database.wal_keep_bytes())
+    }
+
+    /// The reason why a database with backups gets no WAL into its archive.
+    pub fn wal_archiving_problem(&self) -> Option<String> {
+        let archive = self.database.config.archive.as_ref()?;
+        let volume = &archive.volume;
+        let remedy = "no later time can be restored until you run db_backup_start";
+        if let Some(time) = &archive.ended {
+            return Some(format!(
+                "the WAL archive has a gap, because {volume} took no WAL until {time}: {remedy}"
+            ));
+        }
+        if self.database.active_wal_archive().is_none() {
+            return Some(format!("the WAL archive ended when the data was replaced: {remedy}"));
+        }
+        if let Some(WalArchiverStatus { waiting_segments, error: Some(error), .. }) =
+            self.archiver_status()
+        {
+            return Some(format!("{waiting_segments} WAL segments wait for {volume}: {error}"));
+        }
+        let lacks_backup = archive.previous_backup_end_s == self.database.config.backup_end_s;
+        let remedy = "no time in it can be restored until db_backup_start has ended well";
+        lacks_backup.then(|| format!("the WAL archive has no backup yet: {remedy}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_numbers_continue_across_the_middle_part_of_the_name() {
+        let parse = |name| WalSegment::from_name(name).map(|one| (one.timeline, one.number));
+        assert_eq!(parse("0000000A00000000000000FF"), Some((10, 255)));
+        assert_eq!(parse("0000000A0000000100000000"), Some((10, 256)));
+        assert_eq!(parse("0000000A00000000000000FF.partial"), None);
+        assert_eq!(parse("0000000A.history"), None);
+    }
+
+    #[test]
+    fn wal_keep_size_is_read_in_postgresqls_units() {
+        for (value, megabytes) in [("64", 64), ("64MB", 64), ("2GB", 2048), ("2048kB", 2)] {
+            let mut database = ResolvedDatabase::default();
+            database.config.parameters.insert("wal_keep_size".into(), value.into());
+            assert_eq!(database.wal_keep_bytes(), megabytes << 20, "{value}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! A machine's status from one poll. Jobs store the status in the log, so the fields must stay
+//! backward compatible.
+
+use crate::check_kind::DeviceCheckKind;
+use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use crate::device_liveness::DeviceLivenessState;
+use crate::probe_protocol::DeviceCheckReport;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The device checks from which a machine's status is derived.
+pub const CHECKS: [DeviceCheckKind; 4] =
+    [DeviceCheckKind::State, DeviceCheckKind::Power, DeviceCheckKind::Ssh, DeviceCheckKind::Boot];
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MachinePowerAndBootStatus {
+    /// The device's state; `None` if no node could poll it.
+    pub state: Option<DeviceLivenessState>,
+    /// The power state that the BMC reports.
+    pub power: Result<String, DeviceCheckFailure>,
+    /// Whether ssh worked.
+    pub login: Result<(), DeviceCheckFailure>,
+    /// The boot id.
+    pub boot: Option<String>,
+}
+
+impl MachinePowerAndBootStatus {
+    /// Builds the status from a report's results for [`CHECKS`].
+    pub fn from_report(report: &DeviceCheckReport) -> MachinePowerAndBootStatus {
+        let text =
+            |check: DeviceCheckKind, part: &str| match report.cells.get(&check) {
+                Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
+                Some(Err(failure)) => Err(failure.clone()),
+                _ => Err(DeviceCheckFailureKind::Skipped
+                    .into_failure(format!("the device has no {part}"))),
+            };
+        // A poll that timed out reports the last known state, which is stale.
+        let is_fresh = !matches!(report.cells.get(&DeviceCheckKind::State), Some(Err(_)));
+        MachinePowerAndBootStatus {
+            state: report.state.filter(|_| is_fresh),
+            power: text(DeviceCheckKind::Power, "BMC"),
+            login: text(DeviceCheckKind::Ssh, "ssh").map(drop),
+            boot: text(DeviceCheckKind::Boot, "ssh").ok(),
+        }
+    }
+
+    /// Whether the state is up.
+    pub fn is_up(&self) -> bool {
+        self.state == Some(DeviceLivenessState::Up)
+    }
+
+    /// Whether the machine itself responds to any check, as opposed to its BMC.
+    pub fn is_responsive(&self) -> bool {
+        matches!(self.state, Some(DeviceLivenessState::Up | DeviceLivenessState::Partly))
+    }
+
+    /// Whether the BMC reports this power state.
+    pub fn has_power_state(&self, word: &str) -> bool {
+        self.power.as_deref() == Ok(word)
+    }
+
+    /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
+    pub fn is_ssh_login_or_key_rejected(&self) -> bool {
+        self.login.as_ref().is_err_and(|failure| match failure.fault {
+            DeviceCheckFailureKind::Refused => !failure.why.contains("closed"),
+            fault => fault == DeviceCheckFailureKind::Changed,
+        })
+    }
+}

@@ -1,0 +1,434 @@
+//! Admission of a job call: validation, idempotency, and the choice between running the job in a
+//! single log entry and queueing it for its locks.
+//!
+//! The checks run in this order: validation of kwargs and parameters, authorization, and
+//! idempotency. The caller of this module supplies everything that is secret or random: the nonce,
+//! the salted hashes of secrets, and the encrypted parameters.
+
+use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::deferred_jobs::{self, JobStartWindow};
+use tiebeam_core::idempotency_keys::IdempotencyKeyLookupResult;
+use tiebeam_core::job_call_validation::{self, JobCallOptions};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, JobParamRedaction, Params};
+use tiebeam_core::job_submission_options::JobChangeControlOptions;
+use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
+use tiebeam_core::raft_proposal::{
+    JobFunctionResult, JobIdempotencyKey, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
+};
+use tiebeam_core::{State, feature_level, general_settings};
+use tiebeam_proto::limits::REPLANS_MAX;
+use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
+use tiebeam_proto::{ErrorCode, Kind, Outcome, RpcError, canonical, time::Time};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobCallAdmissionError {
+    /// The call's kwargs or parameters are invalid.
+    Malformed(RpcError),
+    /// The caller is not authorized, for this reason.
+    Denied(String),
+}
+
+/// A job call that passed validation and authorization.
+#[derive(Clone)]
+pub struct AdmittedJobCall<F = NoFaults> {
+    /// The job's declaration.
+    pub declaration: &'static JobDeclaration,
+    /// The validated parameters.
+    pub params: Params,
+    pub kwargs: JobCallOptions,
+    pub user: String,
+    pub request: Arc<RequestFacts>,
+    /// The seed for the salts of the hashes that replace secrets in the job's record.
+    pub nonce: String,
+    /// The time of admission.
+    pub submitted: Time,
+    pub needs: Arc<RequiredJobRights>,
+    pub locks: Arc<[JobPathLock]>,
+    pub controls: JobChangeControlOptions,
+    /// The digest of the call, to detect a reused request id.
+    call_digest: String,
+    faults: F,
+}
+
+/// The calling user, and the request metadata, nonce and time that the daemon supplies for a job
+/// call.
+#[derive(Clone, Debug)]
+pub struct JobCallContext {
+    pub user: String,
+    pub request: Arc<RequestFacts>,
+    /// A nonce that no other call has.
+    pub nonce: String,
+    /// The wall-clock time at which the call was submitted.
+    pub submitted: Time,
+}
+
+/// A job's parameters as its record shows them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RedactedJobParams {
+    /// The parameter values by name, with secrets withheld or hashed.
+    pub parameters: Map<String, Value>,
+    /// Whether any parameter was replaced by a salted hash, in which case the record must store the
+    /// nonce.
+    pub has_commitment: bool,
+}
+
+/// Validates and authorizes a call. `needs` returns the rights that the job requires with these
+/// parameters. `digest` hashes the call, and must not reveal any password in it.
+///
+/// # Errors
+/// [`JobCallAdmissionError`].
+pub fn admit_job_call<F: FaultInjector>(
+    state: &State,
+    declaration: &'static JobDeclaration,
+    caller: JobCallContext,
+    kwargs: JobCallOptions,
+    (needs, digest, faults): (
+        impl FnOnce(&JobDeclaration, &Params) -> RequiredJobRights,
+        impl Fn(&Value) -> String,
+        F,
+    ),
+) -> Result<AdmittedJobCall<F>, JobCallAdmissionError> {
+    job_call_validation::check_options_fit_job(declaration, &kwargs)
+        .map_err(JobCallAdmissionError::Malformed)?;
+    job_call_validation::check_options_fit_feature_level(declaration, &kwargs, state.feature_level)
+        .map_err(JobCallAdmissionError::Malformed)?;
+    let params = job_call_validation::check_params(declaration, &kwargs.params)
+        .map_err(JobCallAdmissionError::Malformed)?;
+    let needs = needs(declaration, &params);
+    let JobCallContext { user, request, nonce, submitted } = caller;
+    state
+        .authorize(&user, &needs)
+        .map_err(|denied| JobCallAdmissionError::Denied(denied.to_string()))?;
+    let request = match &kwargs.request_id {
+        None => request,
+        id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
+    };
+    let is_read_only = kwargs.dry_run && declaration.kind == Kind::Act;
+    let locks = if is_read_only { Vec::new() } else { declaration.required_locks(state, &params) };
+    let needs = Arc::new(needs);
+    let locks = locks.into();
+    let call_digest = match kwargs.request_id {
+        None => String::new(),
+        Some(_) if faults.should_skip_step(InjectableExecutorFault::DigestCall) => String::new(),
+        Some(_) => {
+            let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
+            let options = [
+                kwargs.not_before.map(|time| json!(time)),
+                kwargs.plan.as_ref().map(|id| json!({"plan": id})),
+                kwargs.confirm_within_s.map(|seconds| json!(seconds)),
+            ];
+            digest(&call.into_iter().chain(options.into_iter().flatten()).collect())
+        }
+    };
+    let saves_plan = kwargs.dry_run
+        && declaration.kind != Kind::Read
+        && state.feature_level >= feature_level::CHANGE_CONTROL;
+    let controls = JobChangeControlOptions {
+        call_digest: (saves_plan || kwargs.plan.is_some())
+            .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
+        confirm_within_s: kwargs.confirm_within_s,
+        plugin: declaration.plugin.map(|job| job.plugin.clone()),
+        ..JobChangeControlOptions::default()
+    };
+    Ok(AdmittedJobCall {
+        declaration,
+        params,
+        kwargs,
+        user,
+        request,
+        nonce,
+        submitted,
+        needs,
+        locks,
+        controls,
+        call_digest,
+        faults,
+    })
+}
+
+impl<F: FaultInjector> AdmittedJobCall<F> {
+    /// The idempotency key, with the digest of the job's name and parameters.
+    pub fn idempotency_key(&self) -> Option<JobIdempotencyKey> {
+        let key = self.kwargs.request_id.clone()?;
+        if self.faults.should_skip_step(InjectableExecutorFault::SendRequestId) {
+            return None;
+        }
+        Some(JobIdempotencyKey { key, digest: self.call_digest.clone() })
+    }
+
+    /// The id of the job that an earlier identical call started.
+    pub fn existing_job_id(&self, state: &State) -> Option<String> {
+        match state.requests.look_up(&self.user, &self.idempotency_key()?) {
+            IdempotencyKeyLookupResult::Same(id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// The job's parameters as shown in its history record, with secrets redacted. `commit`
+    /// computes the salted hash that replaces a secret parameter's value.
+    ///
+    /// # Errors
+    /// Returns the error of `commit`.
+    pub fn redacted_params<E>(
+        &self,
+        state: &State,
+        commit: impl Fn(&str, &[u8]) -> Result<String, E>,
+    ) -> Result<RedactedJobParams, E> {
+        let concealed = (self.declaration.extra_secrets)(state, &self.params);
+        let mut redacted = RedactedJobParams::default();
+        for (name, value) in &self.params {
+            let param = self.declaration.find_param(name);
+            let value = match param.map_or(JobParamRedaction::Open, |param| param.secrecy) {
+                JobParamRedaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
+                JobParamRedaction::Password => json!({"secret": "withheld"}),
+                JobParamRedaction::Open | JobParamRedaction::Secret => {
+                    redacted.has_commitment = true;
+                    json!({"secret": commit(name, &canonical::to_vec(value))?})
+                }
+            };
+            redacted.parameters.insert(name.clone(), value);
+        }
+        Ok(redacted)
+    }
+
+    /// Builds the submission for this master and term. `inputs` are the encrypted parameters of a
+    /// queued job.
+    pub fn build_submission(
+        &self,
+        state: &State,
+        (master, term): (u32, u64),
+        redacted: RedactedJobParams,
+        inputs: Option<String>,
+    ) -> JobSubmission {
+        let declaration = self.declaration;
+        let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
+        let declared_s = declaration.declared_deadline_s(state, &self.params);
+        let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
+        // The nonce salts the record's hash, which remains after the record is pruned. Without that
+        // salt, a short record could be recovered from its hash by brute force.
+        let stores_nonce =
+            redacted.has_commitment || state.feature_level >= feature_level::RECORDED;
+        JobSubmission {
+            name: Arc::from(declaration.name),
+            kind: declaration.kind,
+            user: Arc::from(self.user.as_str()),
+            credential_revision: state.user_entry_revision(&self.user).unwrap_or(0),
+            reason: self.kwargs.reason.clone(),
+            mode: self.mode(),
+            parameters: Arc::new(redacted.parameters),
+            nonce: stores_nonce.then(|| self.nonce.clone()),
+            inputs,
+            request: self.request.clone(),
+            request_key: self.idempotency_key(),
+            needs: self.needs.clone(),
+            locks: self.locks.clone(),
+            master,
+            term,
+            deadline_us: deadline_s.saturating_mul(1_000_000),
+            submitted: self.submitted,
+            start: self.build_start_window(state, deadline_s),
+            controls: (self.controls != JobChangeControlOptions::default())
+                .then(|| Arc::new(self.controls.clone())),
+        }
+    }
+
+    fn mode(&self) -> Mode {
+        match self.controls.scheduled {
+            Some(_) => Mode::Scheduled,
+            None if self.kwargs.dry_run => Mode::DryRun,
+            None => Mode::Immediate,
+        }
+    }
+
+    fn build_start_window(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
+        let not_before = self.kwargs.not_before;
+        let is_patient = self.declaration.is_patient;
+        let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
+        let within_us =
+            not_before.map_or(deferred_jobs::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
+        let lasts_us = deadline_s.saturating_mul(1_000_000);
+        (not_before.is_some() || is_patient).then_some(JobStartWindow {
+            not_before,
+            within_us,
+            lasts_us,
+            is_patient,
+            credential_revision: not_before.and(state.user_entry_revision(&self.user)),
+        })
+    }
+
+    /// Builds the single log entry that holds a job's submission and result. `scheduled` and
+    /// `finished` are the wall-clock times at which the job function started and returned.
+    pub fn build_single_entry_job(
+        &self,
+        submission: JobSubmission,
+        mut plan: JobFunctionResult,
+        (scheduled, finished): (Time, Time),
+    ) -> SingleEntryJobProposal {
+        if self.faults.should_skip_step(InjectableExecutorFault::SendReads) {
+            plan.reads.clear();
+        }
+        let times = Stages {
+            submitted: Some(self.submitted),
+            scheduled: Some(scheduled),
+            executed: Some(scheduled),
+            finished: Some(finished),
+            committed: None,
+        };
+        SingleEntryJobProposal { submission, plan, times }
+    }
+
+    /// Reserves the job's locks if the job can run in a single log entry, and returns whether it
+    /// can. The job's declaration must allow that mode, and its locks must not conflict with held,
+    /// awaited or in-flight locks. The locks stay reserved until they are released.
+    pub fn try_reserve_single_entry_locks(
+        &self,
+        state: &State,
+        inflight_locks: &mut ProposedJobLockReservations,
+    ) -> bool {
+        self.declaration.execution == JobExecutionMode::Once
+            && self.kwargs.not_before.is_none()
+            && inflight_locks.reserve(state, &self.locks)
+    }
+}
+
+/// The locks of single-entry jobs that are proposed but not yet applied. The replicated state
+/// tracks only the locks of running and waiting jobs.
+#[derive(Clone, Debug, Default)]
+pub struct ProposedJobLockReservations {
+    locks: HeldJobLockTable,
+}
+
+impl ProposedJobLockReservations {
+    /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
+    pub fn reserve(&mut self, state: &State, locks: &[JobPathLock]) -> bool {
+        if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
+            return false;
+        }
+        self.locks.acquire(locks);
+        true
+    }
+
+    /// Releases reserved locks.
+    pub fn release(&mut self, locks: &[JobPathLock]) {
+        self.locks.release(locks);
+    }
+}
+
+/// A job that was accepted and assigned an id.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AcceptedJob {
+    pub id: String,
+    /// The job's record, if the job has already ended.
+    pub record: Option<Arc<JobRecord>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobSubmitOutcome {
+    /// The job was accepted and has an id.
+    Started(AcceptedJob),
+    /// A configuration path that the job function read has changed since the read.
+    Stale,
+    /// The call was refused, and no job was created.
+    Refused(RpcError),
+}
+
+/// Converts the result of applying a job submission into the outcome for the caller.
+pub fn to_submit_outcome(answer: ApplyResult) -> JobSubmitOutcome {
+    match answer {
+        ApplyResult::Job { id, record } => JobSubmitOutcome::Started(AcceptedJob { id, record }),
+        ApplyResult::Existing { id } => JobSubmitOutcome::Started(AcceptedJob { id, record: None }),
+        ApplyResult::Stale => JobSubmitOutcome::Stale,
+        ApplyResult::Refused(error) => JobSubmitOutcome::Refused(error),
+        ApplyResult::Done | ApplyResult::Cancel(_) => {
+            let text = "the log gave an answer that does not fit";
+            JobSubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobConflictRetryDecision {
+    /// Run the job function again, against the newest replicated state.
+    Replan,
+    /// Discard the job function's result and queue the job for its locks. Either another job took
+    /// the locks first, or every attempt conflicted with a concurrent change.
+    Queue,
+}
+
+/// Counts how often a single-entry job was run again because of conflicting changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct JobReplanCounter(u32);
+
+impl JobReplanCounter {
+    /// Returns a result with the outcome `conflict` if the job has used up its retries; `None` if
+    /// the job function may run.
+    pub fn replans_exhausted_result(&self, revision: u64) -> Option<JobFunctionResult> {
+        (self.0 >= REPLANS_MAX).then(|| {
+            let why =
+                format!("what the job looked at changed {REPLANS_MAX} times while it was planned");
+            JobFunctionResult::unsuccessful(revision, Outcome::Conflict, why)
+        })
+    }
+
+    /// Decides how to retry a job whose result conflicted with a concurrent change. `newest` is the
+    /// current replicated state.
+    pub fn decide_retry_after_conflict(
+        &mut self,
+        newest: &State,
+        locks: &[JobPathLock],
+    ) -> JobConflictRetryDecision {
+        if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
+            return JobConflictRetryDecision::Queue;
+        }
+        self.0 += 1;
+        JobConflictRetryDecision::Replan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inflight_locks_conflict_until_released() {
+        let state = State::default();
+        let mut inflight_locks = ProposedJobLockReservations::default();
+        let one = [JobPathLock::write("a")];
+        let other = [JobPathLock::read("a"), JobPathLock::write("b")];
+        assert!(inflight_locks.reserve(&state, &one));
+        assert!(!inflight_locks.reserve(&state, &other));
+        inflight_locks.release(&one);
+        assert!(inflight_locks.reserve(&state, &other));
+    }
+
+    #[test]
+    fn repeatedly_stale_job_ends_as_a_conflict() {
+        let state = State::default();
+        let mut attempts = JobReplanCounter::default();
+        for _ in 0..REPLANS_MAX {
+            assert!(attempts.replans_exhausted_result(1).is_none());
+            assert_eq!(
+                attempts.decide_retry_after_conflict(&state, &[]),
+                JobConflictRetryDecision::Replan
+            );
+        }
+        let plan = attempts.replans_exhausted_result(1).unwrap();
+        assert_eq!(plan.outcome, Outcome::Conflict);
+        assert_eq!(
+            attempts.decide_retry_after_conflict(&state, &[]),
+            JobConflictRetryDecision::Queue
+        );
+    }
+
+    #[test]
+    fn unexpected_apply_result_is_an_error() {
+        let existing = ApplyResult::Existing { id: "11.4".to_owned() };
+        let started = AcceptedJob { id: "11.4".to_owned(), record: None };
+        assert_eq!(to_submit_outcome(existing), JobSubmitOutcome::Started(started));
+        assert_eq!(to_submit_outcome(ApplyResult::Stale), JobSubmitOutcome::Stale);
+        assert!(matches!(to_submit_outcome(ApplyResult::Done), JobSubmitOutcome::Refused(_)));
+    }
+}

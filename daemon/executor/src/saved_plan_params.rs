@@ -1,0 +1,39 @@
+//! Prepares a call that applies a saved plan, by taking its parameters from the history record of
+//! the plan's dry run.
+
+use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::saved_plans::{self, DryRunPlanFingerprint, SavedPlanRef};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::record::JobRecord;
+
+/// Copies the parameters and `confirm_within_s` that the call omits from the dry run's record. The
+/// state machine later checks that the completed call equals the planned one.
+///
+/// # Errors
+/// The record is not a plan for this job, or the call omits a secret parameter.
+pub fn complete_call_from_saved_plan(
+    declaration: &JobDeclaration,
+    kwargs: &mut JobCallOptions,
+    record: &JobRecord,
+) -> Result<SavedPlanRef, RpcError> {
+    let id = record.job.to_string();
+    let expected = DryRunPlanFingerprint::from_dry_run_record(record)
+        .ok_or_else(|| saved_plans::unknown_plan_error(&id))?;
+    if *record.name != *declaration.name {
+        return Err(saved_plans::plan_mismatch_error(&id, &format!("the job {}", record.name)));
+    }
+    for (name, value) in record.parameters.iter() {
+        if kwargs.params.contains_key(name) {
+            continue;
+        }
+        if saved_plans::is_redacted_secret(value) {
+            let error = RpcError::invalid(name, "a plan does not keep a secret parameter");
+            return Err(error.hint(format!("give `{name}` again, as in the dry run")));
+        }
+        kwargs.params.insert(name.clone(), value.clone());
+    }
+    let planned_s = || record.result.result_plan.as_ref()?["confirm_within_s"].as_u64();
+    kwargs.confirm_within_s = kwargs.confirm_within_s.or_else(planned_s);
+    Ok(SavedPlanRef { id, expected })
+}

@@ -1,0 +1,264 @@
+//! Writes to the `app` section of the configuration for the `config_*` jobs. This module checks the
+//! path, and encrypts the values that a schema marks as secret.
+//!
+//! Shared by `config_set`, `config_merge`, `config_delete`, `config_rollback` and plug-ins. A value
+//! is written to the draft in two steps: first without its secret fields, then each secret in
+//! sealed form. A plan therefore never contains a plaintext secret.
+
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::config_tree::{self, SEALED, sealed_secret_digest};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{
+    ConfigPath, ConfigTree, State, config_sections, config_transaction, config_validation,
+};
+use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// The write lock of a job that changes `path`.
+pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
+    vec![JobPathLock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
+}
+
+/// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
+/// path's section.
+pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
+    let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
+    let path = ConfigPath::parse(text).unwrap_or_default();
+    if path.section() == "app" {
+        return Ok(());
+    }
+    let jobs = config_sections::find_section(path.section()).and_then(|section| section.changed_by);
+    let jobs = jobs.unwrap_or("a path below app, such as app/web/port");
+    Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")
+        .field("path")
+        .hint(format!("use {jobs}")))
+}
+
+/// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
+/// any part of the value as secret.
+pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
+    let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
+    let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
+    // Also hide the value if this job may have to wait for a schema change. The record is written
+    // at submission, and the new schema may mark part of the value as secret.
+    let may_await_schema = || {
+        state.has_lock_conflict(&[JobPathLock::read("schemas")])
+            && state.has_lock_conflict(&path_param_write_lock(state, params))
+    };
+    let secret = !secret_paths(&state.config, &path, value).is_empty() || may_await_schema();
+    if secret { vec!["value"] } else { Vec::new() }
+}
+
+/// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
+/// the last change at `path`.
+pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<(), JobError> {
+    let Some(expected) = run.int_param("expect_revision") else { return Ok(()) };
+    let found = run.last_change_revision(path).unwrap_or(0);
+    if u64::try_from(expected) == Ok(found) {
+        return Ok(());
+    }
+    let text = format!("the last change at {path} was in revision {found}, not {expected}");
+    Err(JobError::Conflict(text))
+}
+
+/// Refuses a caller's value that contains the key reserved for encrypted secrets.
+pub(crate) fn refuse_sealed_secret_key(value: &Value) -> Result<(), JobError> {
+    if config_transaction::contains_secret_marker(value) {
+        return Err(JobError::failed(format!("the value uses the reserved name `{SEALED}`")));
+    }
+    Ok(())
+}
+
+/// The path of the child `name` of `at`. Refuses a name that is invalid in a path, so that every
+/// path in a plan can be parsed again.
+pub(crate) fn child_path(at: &ConfigPath, name: &str) -> Result<ConfigPath, JobError> {
+    if name.is_empty() {
+        return Err(JobError::failed(format!("a name below {at} is empty")));
+    }
+    let below = at.child(name);
+    ConfigPath::parse(below.as_str())
+        .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
+}
+
+/// Writes `value` at `path`, and encrypts the fields that a schema marks as secret. A field that
+/// holds the commitment (hash) of the current secret leaves that secret unchanged.
+pub(crate) fn write_value_sealing_secrets(
+    run: &Run,
+    path: &ConfigPath,
+    value: Value,
+) -> Result<(), JobError> {
+    check_path_lengths(path.as_str().len(), &value)?;
+    // Add `schemas` to the job's read set, so that a concurrent schema change causes a conflict.
+    // Otherwise a field that has just been marked as secret could be stored in plaintext.
+    run.last_change_revision(&ConfigPath::root().child("schemas"));
+    let config = run.config();
+    let marked = secret_paths(&config, path, &value);
+    let mut paths = marked.clone();
+    collect_secret_commitment_paths(path, &value, &mut paths);
+    let mut sealed = Vec::new();
+    for at in outermost_paths(paths) {
+        if at != *path && at.covers(path) {
+            return Err(JobError::Failed(format!("{at} is one secret: set it as a whole")));
+        }
+        let Some(given) = value_at(&value, path, &at) else { continue };
+        let now = config.get(&at).map(|node| node.to_sealed_value());
+        let now = now.filter(|now| sealed_secret_digest(now).is_some());
+        match (secret_commitment_digest(&given), now) {
+            (Some(shown), Some(now)) if sealed_secret_digest(&now) == Some(shown) => {
+                sealed.push((validate_secret_path(&at)?, Some(now), given));
+            }
+            (Some(_), Some(_)) => return Err(secret_commitment_mismatch_error(&at)),
+            (Some(_), None) if marked.contains(&at) => {
+                return Err(secret_commitment_mismatch_error(&at));
+            }
+            (Some(_), None) => {}
+            (None, _) => {
+                config_validation::check_secret_against_schemas(&config, &at, &given)?;
+                sealed.push((validate_secret_path(&at)?, None, given));
+            }
+        }
+    }
+    let paths: Vec<ConfigPath> = sealed.iter().map(|(place, ..)| place.clone()).collect();
+    run.set_config(path, without_secrets(&value, path, &paths))?;
+    for (at, existing, given) in sealed {
+        match existing {
+            Some(leaf) => {
+                run.last_change_revision(&at);
+                run.set_config(&at, leaf)?;
+            }
+            None if crate::config_path_permits::may_reveal_secret(run, &at) => {
+                run.set_secret(&at, &given)?
+            }
+            // The caller may not read this secret, so create a revision even if the value is
+            // unchanged. Otherwise a missing revision would reveal that the caller guessed the
+            // secret.
+            None => run.set_secret_even_if_unchanged(&at, &given)?,
+        }
+    }
+    Ok(())
+}
+
+/// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
+/// and secrets that the patch does not name are never rewritten.
+pub(crate) fn apply_patch(
+    run: &Run,
+    at: &ConfigPath,
+    patch: &Value,
+    keep_nulls: bool,
+) -> Result<(), JobError> {
+    let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
+    let object = patch.as_object().filter(|_| is_map && secret_commitment_digest(patch).is_none());
+    let Some(object) = object else {
+        let replacement =
+            if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
+        return write_value_sealing_secrets(run, at, replacement);
+    };
+    for (name, value) in object {
+        let below = child_path(at, name)?;
+        if keep_nulls || !value.is_null() {
+            apply_patch(run, &below, value, keep_nulls)?;
+        } else if run.has_config_path(&below) {
+            run.remove_config(&below)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a value that would create an overlong config path. A diff repeats the full path for
+/// every value, so a very long key with many values below it could produce a diff of gigabytes.
+fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
+    if bytes > VALUE_PATH_BYTES_MAX {
+        return Err(JobError::failed(format!(
+            "a path in `value` has more than {VALUE_PATH_BYTES_MAX} bytes; use shorter keys"
+        )));
+    }
+    let mut members = value.as_object().into_iter().flatten();
+    members.try_for_each(|(name, value)| check_path_lengths(bytes + 1 + name.len(), value))
+}
+
+fn validate_secret_path(path: &ConfigPath) -> Result<ConfigPath, JobError> {
+    ConfigPath::parse(path.as_str())
+        .map_err(|why| JobError::failed(format!("a secret cannot be stored at that path: {why}")))
+}
+
+fn secret_commitment_mismatch_error(path: &ConfigPath) -> JobError {
+    JobError::failed(format!(
+        "the value at {path} is the commitment of another secret: give the secret itself, or \
+         leave it out"
+    ))
+}
+
+/// Extracts the digest from a secret's commitment, `{"secret": "sha256:…"}`, which is the form that
+/// users see.
+pub(crate) fn secret_commitment_digest(value: &Value) -> Option<&str> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    object.get("secret")?.as_str().filter(|text| text.starts_with("sha256:"))
+}
+
+fn collect_secret_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec<ConfigPath>) {
+    if secret_commitment_digest(value).is_some() {
+        out.push(at.clone());
+    } else if let Some(object) = value.as_object() {
+        object
+            .iter()
+            .for_each(|(name, value)| collect_secret_commitment_paths(&at.child(name), value, out));
+    }
+}
+
+/// The paths that schemas would mark as secret if `value` were written at `path`.
+pub(crate) fn secret_paths(
+    config: &ConfigTree,
+    path: &ConfigPath,
+    value: &Value,
+) -> Vec<ConfigPath> {
+    let mut paths = Vec::new();
+    for (covered, schema) in config_validation::overlapping_schemas(config, path) {
+        let rebased = value_relative_to_path(&covered, path, value);
+        config_validation::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
+    }
+    outermost_paths(paths)
+}
+
+/// Removes every path that lies below another path in the list.
+pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
+    let places: BTreeSet<ConfigPath> = places.into_iter().collect();
+    let covered = |place: &ConfigPath| places.iter().any(|p| p != place && p.covers(place));
+    places.iter().filter(|place| !covered(place)).cloned().collect()
+}
+
+/// Returns `value`, which is to be written at `path`, as seen from the path `covered`. If `covered`
+/// is an ancestor of `path`, the value is wrapped in maps. If it is a descendant, that part of the
+/// value is extracted.
+fn value_relative_to_path(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
+    if path.covers(covered) {
+        return value_at(value, path, covered).unwrap_or(Value::Null);
+    }
+    let between: Vec<_> = path.segments().skip(covered.depth()).collect();
+    between.into_iter().rev().fold(value.clone(), |inner, name| json!({ name: inner }))
+}
+
+/// The part of `value` at `target`, given that `value` is rooted at `path`.
+pub(crate) fn value_at(value: &Value, path: &ConfigPath, target: &ConfigPath) -> Option<Value> {
+    if target.covers(path) {
+        return Some(value.clone());
+    }
+    target.segments().skip(path.depth()).try_fold(value, |v, name| v.get(&*name)).cloned()
+}
+
+/// Returns `value` without the fields at `secrets`. If the entire value is secret, returns null as
+/// a temporary placeholder.
+pub(crate) fn without_secrets(value: &Value, path: &ConfigPath, secrets: &[ConfigPath]) -> Value {
+    let mut value = value.clone();
+    for place in secrets {
+        let names: Vec<_> = place.segments().skip(path.depth()).collect();
+        let Some((last, above)) = names.split_last() else { return Value::Null };
+        let parent = above.iter().try_fold(&mut value, |v, name| v.get_mut(&**name));
+        if let Some(object) = parent.and_then(Value::as_object_mut) {
+            object.remove(&**last);
+        }
+    }
+    value
+}

@@ -1,0 +1,116 @@
+//! Replaces the data of a stopped database by a directory that a command has built on one node.
+//! `db_reset`, `db_restore` and an upgrade share these steps.
+
+use super::{database_lookup, db_set, node_capacity_checks};
+use crate::JobError;
+use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
+use crate::database_handle::JobDatabaseHandle;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
+use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::size_units::format_size;
+
+/// The declaration defaults for a job that replaces a database's data directory.
+pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
+    locks: |_, params| {
+        vec![JobPathLock::write(directories_lock_path(database_lookup::database_name(params)))]
+    },
+    ..database_lookup::CHANGE
+};
+
+/// The node that builds a database's new data directory, which the other instances then copy.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DatabaseSeedNode {
+    /// The database's failover epoch when the job checked that it was stopped.
+    pub epoch: u32,
+    pub node: u32,
+}
+
+impl DatabaseSeedNode {
+    /// Chooses the node that builds the new data directory. It is the first node in the database's
+    /// `active` list whose PostgreSQL instance has stopped. Declines the job if there is none.
+    pub(super) fn choose(
+        database: &JobDatabaseHandle<'_>,
+        health: &DatabaseHealthView,
+    ) -> Result<DatabaseSeedNode, JobError> {
+        let mut active = health.database.config.active.iter().copied();
+        let Some(node) = active.find(|node| health.has_stopped(*node)) else {
+            let why = database.describe_health(health);
+            return Err(JobError::Declined(format!("no active node can take the new data: {why}")));
+        };
+        let epoch = health.database.failover.as_ref().map_or(0, |state| state.epoch);
+        Ok(DatabaseSeedNode { epoch, node })
+    }
+
+    /// Switches the database to the data directory that this job built, and waits until the node
+    /// has moved it into place. The old directory is kept under another name.
+    pub(super) async fn switch_to_new_data_directory(
+        &self,
+        database: &JobDatabaseHandle<'_>,
+        timeline: u32,
+        version: u32,
+    ) -> Result<(), JobError> {
+        let job = database.run.job_id();
+        let seeded = DatabaseFailoverStep::Seeded { node: self.node, timeline, job: job.clone() };
+        database.propose_step(self.epoch, seeded).await?;
+        let new_base = |health: &DatabaseHealthView| {
+            let state = health.database.failover.as_ref().filter(|state| state.seed == job);
+            let started =
+                || JobError::Conflict(format!("another job has started {}", database.name));
+            state.map(|state| state.base).ok_or_else(started)
+        };
+        let health = database.health().await?;
+        new_base(&health)?;
+        if health.database.config.version != version {
+            set_postgres_version(database, version).await?;
+        }
+        let has_new_data = |health: &DatabaseHealthView| {
+            let base = new_base(health)?;
+            Ok(health.status(self.node).is_some_and(|status| status.data_base == base))
+        };
+        database.wait_until("taken its new data", has_new_data).await?;
+        if health.database.config.archive.is_some() {
+            database.run.warn("the new data has no WAL archive until you run db_backup_start");
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn set_postgres_version(
+    database: &JobDatabaseHandle<'_>,
+    version: u32,
+) -> Result<(), JobError> {
+    db_set::run_db_set_job(database, "version", json!({"set": {"version": version}}))
+        .await
+        .map(drop)
+}
+
+/// Declines the job unless each online node has this version of PostgreSQL, and each active one has
+/// room for `bytes` beside its old data.
+pub(super) async fn check_version_and_disk_space(
+    requester: &DataVolumeNodeRequestSender<'_>,
+    database: &ResolvedDatabase,
+    version: u32,
+    bytes: u64,
+) -> Result<(), JobError> {
+    let nodes = database.config.all_configured_nodes().into_iter();
+    for node in nodes.filter(|node| is_online(requester.run, *node)) {
+        let found = node_capacity_checks::inspect_node(requester, node, &[]).await?;
+        if !found.versions.contains(&version) {
+            let why = format!("PostgreSQL {version} is not installed: install it first");
+            return Err(requester.decline(node, why));
+        }
+        let needed = bytes + FREE_BYTES_MIN;
+        if database.config.active.contains(&node) && found.free_bytes < needed {
+            let [needed, free] = [needed, found.free_bytes].map(format_size);
+            let why = format!("the new data needs {needed} beside the old, and {free} is free");
+            return Err(requester.decline(node, why));
+        }
+    }
+    Ok(())
+}

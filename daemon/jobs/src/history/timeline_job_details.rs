@@ -1,0 +1,30 @@
+//! Adds what the console shows of a job to the job's row in `what_happened`: the outcome, the
+//! target, and a summary in words.
+
+use crate::Run;
+use crate::job_affected_resources;
+use crate::job_summary::{describe_changes, describe_params};
+use serde_json::{Value, json};
+use tiebeam_proto::timeline::narrow_changes_to_path;
+
+/// Adds a job's outcome, target and summary to its timeline row. Rows that are not jobs stay
+/// unchanged. If `path` is not empty, the summary covers only the changes at that config path.
+pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
+    let job = row["job"].as_str().filter(|_| row["kind"] != "event");
+    let Some(record) = job.and_then(|job| run.history().job_record(job)) else { return };
+    job_affected_resources::add_subject_fields(row, &record);
+    row["outcome"] = json!(record.outcome);
+    if let Some((parent, _)) = record.part_of() {
+        row["whole"] = json!(parent);
+    }
+    let changes = if path.is_empty() {
+        record.change.to_vec()
+    } else {
+        narrow_changes_to_path(&record.change, path)
+    };
+    row["summary"] = json!(match job_affected_resources::short_error(&record) {
+        Some(error) => error,
+        None if changes.is_empty() => describe_params(&record),
+        None => describe_changes(&changes),
+    });
+}

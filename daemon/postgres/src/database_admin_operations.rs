@@ -1,0 +1,275 @@
+//! Performs one request of a job on a volume: an inspection, or a change of its directories.
+
+use crate::backup::{self, LocalPostgresPrimary, PROGRESS_FILE};
+use crate::backup_listing::{add_wal_coverage, list_backups};
+use crate::instance_directory::{PostgresInstanceDirectory, SOCKETS, disk_path, remove_tree};
+use crate::major_upgrade::PostgresMajorUpgrade;
+use crate::parameter_checks::{
+    find_invalid_parameters, physical_memory_bytes, predict_start_error,
+};
+use crate::pgbackrest::PgBackRestRunner;
+use crate::programs::{PostgresBinDirectory, installed_versions, run_checked_for_stdout};
+use crate::psql_session::{local_psql_command, sql_literal};
+use crate::server_process::PostmasterProcess;
+use crate::{
+    PostgresHelperProcessRequest, database_os_user, disk_monitor, format_path_error,
+    initial_data_directory, restore,
+};
+use nix::unistd::{AccessFlags, User, access};
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
+use tiebeam_databases::database_config::OWNER_ROLE;
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, DatabaseNodeRequest, DatabaseOwnerPasswordChange,
+    DatabasePlacementNodeFacts, NOT_INSTALLED,
+};
+use tiebeamd_store::durable_file;
+
+/// The longest path of a unix socket on Linux.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+pub(crate) fn run_request() -> Result<(), String> {
+    let mut text = String::new();
+    std::io::stdin().read_to_string(&mut text).map_err(|error| error.to_string())?;
+    let input: PostgresHelperProcessRequest =
+        serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
+    let DatabaseNodeRequest { disk, operation, .. } = &input.request;
+    let settings = &input.settings;
+    let user = database_os_user::database_user(settings).map_err(|error| {
+        if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
+    })?;
+    // Switch to the database's system user, except to create or remove a volume. Those two
+    // operations modify the disk's top directory, which may belong to root.
+    if !matches!(
+        operation,
+        DatabaseNodeOperation::CreateVolume | DatabaseNodeOperation::RemoveVolume
+    ) {
+        database_os_user::become_user(&user)?;
+    }
+    let needs_disk = !matches!(operation, DatabaseNodeOperation::Store { .. });
+    let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
+    perform_volume_operation(&input, &disk, &user)
+}
+
+fn perform_volume_operation(
+    input: &PostgresHelperProcessRequest,
+    disk: &Path,
+    user: &User,
+) -> Result<(), String> {
+    let DatabaseNodeRequest { volume, operation, .. } = &input.request;
+    let settings = &input.settings;
+    match operation {
+        DatabaseNodeOperation::CreateVolume => create_volume(disk, volume, user),
+        DatabaseNodeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(format_path_error("remove", &disk.join(volume))),
+        },
+        DatabaseNodeOperation::Inspect { ports } => {
+            check_disk_path(disk, user)?;
+            check_owned_or_unused(&disk.join(volume), user)?;
+            print_json(&inspect_node(input, disk, ports))
+        }
+        DatabaseNodeOperation::CheckParameters { version, parameters } => print_json(
+            &find_invalid_parameters(&PostgresBinDirectory::find(settings, *version)?, parameters),
+        ),
+        DatabaseNodeOperation::CheckStart { directory, version, parameters } => {
+            let programs = PostgresBinDirectory::find(settings, *version)?;
+            print_json(&predict_start_error(
+                &programs,
+                &disk.join(volume).join(directory),
+                parameters,
+            )?)
+        }
+        DatabaseNodeOperation::SetAdminPassword(change) => {
+            set_admin_password(&PostgresBinDirectory::find(settings, change.version)?, disk, change)
+        }
+        DatabaseNodeOperation::CreateInstance(options) => {
+            let programs = PostgresBinDirectory::find(settings, options.version)?;
+            let directory =
+                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.directory)?;
+            initial_data_directory::create_initial_data_directory(&directory, &programs, options)
+        }
+        DatabaseNodeOperation::StopInstance { directory } => {
+            stop_instance(&PostgresInstanceDirectory::lock(disk, volume, directory)?)
+        }
+        DatabaseNodeOperation::RemoveInstance { directory } => {
+            let directory = PostgresInstanceDirectory::lock(disk, volume, directory)?;
+            stop_instance(&directory)?;
+            remove_tree(&directory.root)?;
+            println!("removed {}", directory.root.display());
+            Ok(())
+        }
+        DatabaseNodeOperation::BackupProgress { directory } => {
+            let text = fs::read_to_string(disk.join(volume).join(directory).join(PROGRESS_FILE));
+            print_json(&text.ok().and_then(|text| text.parse::<u8>().ok()).unwrap_or(0))
+        }
+        DatabaseNodeOperation::ArchiveCommit(instance) => {
+            LocalPostgresPrimary::find(settings, (disk, volume), instance)?.archive_current_wal()
+        }
+        DatabaseNodeOperation::CheckUpgrade(options) => {
+            print_json(&PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.check()?)
+        }
+        DatabaseNodeOperation::Upgrade(options) => {
+            let directory =
+                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.seed.directory)?;
+            PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
+        }
+        DatabaseNodeOperation::Store { operation, .. } => {
+            run_backup_store_request(input, operation)
+        }
+    }
+}
+
+/// Performs an operation on a backup store (remote volume). The local disk is looked up only for
+/// operations that involve a PostgreSQL instance.
+fn run_backup_store_request(
+    input: &PostgresHelperProcessRequest,
+    operation: &DatabaseBackupStoreOperation,
+) -> Result<(), String> {
+    let PostgresHelperProcessRequest { settings, request, .. } = input;
+    let store = input.store.as_ref().ok_or("the remote volume was removed")?;
+    let pgbackrest = &PgBackRestRunner::new(settings, store)?;
+    let disk = || disk_path(settings, &request.disk);
+    let primary =
+        |instance| LocalPostgresPrimary::find(settings, (&disk()?, &request.volume), instance);
+    match operation {
+        DatabaseBackupStoreOperation::List { with_wal_of } => {
+            print_json(&list_backups(pgbackrest).and_then(|mut listing| {
+                if let Some(database) = with_wal_of {
+                    add_wal_coverage(pgbackrest, &mut listing, database)?;
+                }
+                Ok(listing)
+            }))
+        }
+        DatabaseBackupStoreOperation::CreateArchive { instance, archive } => {
+            primary(instance)?.create_stanza(pgbackrest, archive)
+        }
+        DatabaseBackupStoreOperation::Backup(options) => {
+            print_json(&primary(&options.instance)?.back_up(pgbackrest, options)?)
+        }
+        DatabaseBackupStoreOperation::Remove { archive, labels } => {
+            backup::remove_backups(pgbackrest, &list_backups(pgbackrest)?, archive, labels)
+        }
+        DatabaseBackupStoreOperation::SetExpiry { archive, label, expires_s } => {
+            let time = expires_s.map_or_else(|| "never".to_owned(), |time| time.to_string());
+            backup::set_backup_annotation(
+                pgbackrest,
+                (archive, label),
+                &format!("expires_s={time}"),
+            )
+        }
+        DatabaseBackupStoreOperation::Restore(options) => {
+            let seed = &options.seed;
+            let programs = PostgresBinDirectory::find(settings, seed.version)?;
+            let directory = PostgresInstanceDirectory::lock_for_staging(
+                &disk()?,
+                &request.volume,
+                &seed.directory,
+            )?;
+            print_json(&restore::restore_to_staging(&directory, &programs, pgbackrest, options)?)
+        }
+    }
+}
+
+fn print_json(value: &impl serde::Serialize) -> Result<(), String> {
+    println!("{}", serde_json::to_string(value).map_err(|error| error.to_string())?);
+    Ok(())
+}
+
+fn stop_instance(directory: &PostgresInstanceDirectory) -> Result<(), String> {
+    let mut pause = || std::thread::sleep(std::time::Duration::from_millis(10));
+    PostmasterProcess::adopt(&directory.data).stop(true, &mut pause)
+}
+
+fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
+    for path in [disk.join(SOCKETS), disk.join(volume)] {
+        check_owned_or_unused(&path, user)?;
+        match fs::create_dir(&path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(format_path_error("create", &path)(error));
+            }
+            // Use `lchown`, which does not follow symlinks, because the database's system user may
+            // have placed a symlink at this path.
+            _ => std::os::unix::fs::lchown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
+                .map_err(format_path_error("change the owner of", &path))?,
+        }
+    }
+    durable_file::sync_folder(disk).map_err(format_path_error("sync", disk))
+}
+
+/// Fails if `path` exists and is neither owned by `user` nor an empty directory of root. Creating a
+/// volume changes the directory's owner, which would take it away from another service.
+fn check_owned_or_unused(path: &Path, user: &User) -> Result<(), String> {
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
+    let is_unused = || {
+        let is_lost_and_found = |entry: fs::DirEntry| entry.file_name() == "lost+found";
+        let is_empty = fs::read_dir(path).is_ok_and(|all| all.flatten().all(is_lost_and_found));
+        found.uid() == 0 && found.is_dir() && is_empty
+    };
+    if found.uid() == user.uid.as_raw() || is_unused() {
+        return Ok(());
+    }
+    let path = path.display();
+    Err(format!("{path} exists, and does not belong to {}: take another name or disk", user.name))
+}
+
+fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {
+    let socket = disk.join(SOCKETS).join(".s.PGSQL.65535");
+    if socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+        let socket = socket.display();
+        return Err(format!("{socket} is too long for a socket: give the disk a shorter path"));
+    }
+    for directory in Vec::from_iter(disk.ancestors()).into_iter().rev() {
+        let path = directory.display();
+        match access(directory, AccessFlags::X_OK) {
+            Ok(()) => {}
+            Err(nix::Error::ENOENT) => return Err(format!("{path} does not exist: create it")),
+            Err(_) => {
+                return Err(format!("the user {} cannot enter {path}: run chmod o+x", user.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn inspect_node(
+    input: &PostgresHelperProcessRequest,
+    disk: &Path,
+    ports: &[u16],
+) -> DatabasePlacementNodeFacts {
+    let directory = disk.join(&input.request.volume);
+    let entries = fs::read_dir(&directory).ok().map(|entries| {
+        entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    });
+    let measured = if entries.is_some() { directory.as_path() } else { disk };
+    let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
+    DatabasePlacementNodeFacts {
+        versions: installed_versions(&input.settings).into_keys().collect(),
+        free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
+        memory_bytes: physical_memory_bytes(),
+        free_ports: ports.iter().copied().filter(is_free).collect(),
+        directory,
+        entries,
+    }
+}
+
+fn set_admin_password(
+    programs: &PostgresBinDirectory,
+    disk: &Path,
+    change: &DatabaseOwnerPasswordChange,
+) -> Result<(), String> {
+    // The commit waits for a standby, so that a failover cannot bring the old password back.
+    let statements = format!(
+        "SET synchronous_commit = on;\nALTER ROLE {OWNER_ROLE} PASSWORD {};\n",
+        sql_literal(&change.password)
+    );
+    run_checked_for_stdout(
+        &mut local_psql_command(programs, &disk.join(SOCKETS), change.port),
+        &statements,
+    )
+    .map(drop)
+}

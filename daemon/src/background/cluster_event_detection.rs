@@ -1,0 +1,187 @@
+//! Records events for clock steps, lasting problems and changes of leadership.
+
+use super::health::{NodeHealthProblem, collect_health_problems};
+use super::leadership_events::{LeadershipTracker, clock_step_event};
+use super::observed_event_sender;
+use crate::engine::Engine;
+use crate::local::previous_daemon_exit;
+use crate::local::wall_clock::wall_now;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::node_audit_events::{CLOCK_SLACK_US, NodeObservedClusterEvent};
+use tiebeam_proto::time::Time;
+
+/// The normal poll interval. The shorter `POLL_SOON` applies while this node has won an election
+/// but is not the master yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_SOON: Duration = Duration::from_millis(2);
+/// The interval at which this process records on disk that it is still running.
+const TOUCH_EVERY: Duration = Duration::from_secs(5);
+/// A health problem is recorded as an event once it has lasted this long.
+const PROBLEM_AFTER: Duration = Duration::from_secs(10);
+/// A problem counts as solved once it has been absent for this long.
+const SOLVED_AFTER: Duration = Duration::from_secs(60);
+
+/// Polls for events until the node stops.
+pub async fn run_event_detection(engine: Arc<Engine>) {
+    let mut leadership = LeadershipTracker::default();
+    let mut tracker = HealthProblemTracker::default();
+    let mut role = engine.role.clone();
+    let mut clock = ClockStepDetector::new();
+    let mut touched = Instant::now();
+    let mut touching = tokio::task::spawn_blocking(previous_daemon_exit::record_still_alive);
+    loop {
+        role.mark_unchanged();
+        if let Some(step_us) = clock.detect_step().filter(|_| engine.is_master()) {
+            observed_event_sender::spool_event(&engine, clock_step_event(&engine, step_us));
+        }
+        leadership.poll_and_record_events(&engine).await;
+        // Record that this node is alive on a blocking thread, one write at a time, so that a hung
+        // disk neither blocks this task nor ties up more threads.
+        if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
+            (touched, touching) = (
+                Instant::now(),
+                tokio::task::spawn_blocking(previous_daemon_exit::record_still_alive),
+            );
+        }
+        // Skip the problem `silent` (unresponsive members), because separate events report those
+        // members. Only the master reports cluster-wide problems.
+        let is_own = |one: &NodeHealthProblem| {
+            one.key != "silent" && (engine.is_master() || !one.is_cluster_wide)
+        };
+        let current = collect_health_problems(&engine).into_iter().filter(is_own);
+        for event in tracker.detect_problem_events(Instant::now(), current.collect()) {
+            observed_event_sender::spool_event(
+                &engine,
+                NodeObservedClusterEvent { node: Some(engine.identity.node_id), ..event },
+            );
+        }
+        let is_about_to_lead = leadership.is_becoming_master();
+        tokio::select! {
+            () = tokio::time::sleep(if is_about_to_lead { POLL_SOON } else { POLL_INTERVAL }) => {}
+            // Wake on a role change, because this node could gain and lose leadership between two
+            // polls.
+            _ = role.changed() => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Detects steps of the wall clock by comparing it with the monotonic clock.
+struct ClockStepDetector {
+    wall: Time,
+    at: Instant,
+}
+
+impl ClockStepDetector {
+    fn new() -> ClockStepDetector {
+        ClockStepDetector { wall: wall_now(), at: Instant::now() }
+    }
+
+    /// Returns how far the wall clock has jumped since the last call, in microseconds, or `None` if
+    /// the jump is within `CLOCK_SLACK_US`.
+    fn detect_step(&mut self) -> Option<i64> {
+        let before = std::mem::replace(self, ClockStepDetector::new());
+        let passed_us = i64::try_from((self.at - before.at).as_micros()).unwrap_or(i64::MAX);
+        let step_us = self.wall.0.saturating_sub(before.wall.0).saturating_sub(passed_us);
+        (step_us.abs() > CLOCK_SLACK_US).then_some(step_us)
+    }
+}
+
+/// A health problem that is present now, or that disappeared less than `SOLVED_AFTER` ago.
+struct TrackedHealthProblem {
+    since: Instant,
+    /// The last time that the problem was present.
+    last_present: Instant,
+    text: String,
+    is_reported: bool,
+}
+
+/// Tracks this node's problems by key, because their text may change while they last.
+#[derive(Default)]
+struct HealthProblemTracker(BTreeMap<&'static str, TrackedHealthProblem>);
+
+impl HealthProblemTracker {
+    /// Compares the current problems with the tracked problems, and returns the `problem` and
+    /// `solved` events to record.
+    fn detect_problem_events(
+        &mut self,
+        now: Instant,
+        problems: Vec<NodeHealthProblem>,
+    ) -> Vec<NodeObservedClusterEvent> {
+        let mut events = Vec::new();
+        let mut emit = |event: &str, key: &str, text: &str| {
+            let event = event.to_owned();
+            let reason = Some(key.to_owned());
+            let text = text.to_owned();
+            let text = Some(text);
+            let time = wall_now();
+            events.push(NodeObservedClusterEvent {
+                event,
+                reason,
+                text,
+                time,
+                ..NodeObservedClusterEvent::default()
+            });
+        };
+        for NodeHealthProblem { key, text, .. } in problems {
+            let new = TrackedHealthProblem {
+                since: now,
+                last_present: now,
+                text: text.clone(),
+                is_reported: false,
+            };
+            let trouble = self.0.entry(key).or_insert(new);
+            (trouble.last_present, trouble.text) = (now, text);
+            if !trouble.is_reported && now - trouble.since >= PROBLEM_AFTER {
+                trouble.is_reported = true;
+                emit("problem", key, &trouble.text);
+            }
+        }
+        self.0.retain(|key, trouble| {
+            // If no `problem` event was recorded for a problem, forget the problem as soon as it
+            // disappears, without waiting for `SOLVED_AFTER`.
+            let is_over = now > trouble.last_present
+                && (!trouble.is_reported || now - trouble.last_present >= SOLVED_AFTER);
+            if is_over && trouble.is_reported {
+                emit("solved", key, &trouble.text);
+            }
+            !is_over
+        });
+        events
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_problem_is_reported_and_later_solved() {
+        let mut troubles = HealthProblemTracker::default();
+        let begin = Instant::now();
+        let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
+            let problem = |text: &&str| NodeHealthProblem {
+                key: "disk",
+                text: (*text).to_owned(),
+                is_cluster_wide: false,
+            };
+            let now = begin + Duration::from_secs(seconds);
+            let events = troubles.detect_problem_events(now, text.iter().map(problem).collect());
+            events.into_iter().map(|one| format!("{} {}", one.event, one.text.unwrap())).collect()
+        };
+        let none: Vec<String> = Vec::new();
+        assert_eq!(poll(0, &["1 s"]), none);
+        assert_eq!(poll(5, &[]), none, "it was short, and begins anew");
+        assert_eq!(poll(6, &["1 s"]), none);
+        assert_eq!(poll(15, &["9 s"]), none);
+        assert_eq!(poll(16, &["10 s"]), ["problem 10 s"]);
+        assert_eq!(poll(30, &["24 s"]), none, "once");
+        assert_eq!(poll(60, &[]), none, "it may come back");
+        assert_eq!(poll(70, &["1 s"]), none);
+        assert_eq!(poll(129, &[]), none);
+        assert_eq!(poll(130, &[]), ["solved 1 s"]);
+        assert_eq!(poll(131, &[]), none);
+    }
+}

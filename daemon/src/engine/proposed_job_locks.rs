@@ -1,0 +1,46 @@
+//! The locks of jobs that this node has proposed but not yet applied
+//! ([`tiebeam_executor::job_call_admission::ProposedJobLockReservations`]). All calls on this node share the
+//! table. A guard releases a call's locks however the call ends.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_core::State;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_executor::job_call_admission::{self, AdmittedJobCall};
+
+/// A shared handle to the table of in-flight locks.
+#[derive(Clone, Default)]
+pub struct InflightJobLockTable {
+    table: Arc<Mutex<job_call_admission::ProposedJobLockReservations>>,
+}
+
+/// Holds in-flight locks, and releases them when dropped.
+pub struct InflightLockGuard {
+    inflight_locks: InflightJobLockTable,
+    locks: Arc<[JobPathLock]>,
+}
+
+impl InflightJobLockTable {
+    fn table(&self) -> MutexGuard<'_, job_call_admission::ProposedJobLockReservations> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reserves a job's locks for the fast path, on which a single log entry both submits and
+    /// completes the job. Returns `None` if the job cannot take that path.
+    pub fn try_reserve_locks(
+        &self,
+        state: &State,
+        admitted: &AdmittedJobCall,
+    ) -> Option<InflightLockGuard> {
+        let reserved = admitted.try_reserve_single_entry_locks(state, &mut self.table());
+        reserved.then(|| InflightLockGuard {
+            inflight_locks: self.clone(),
+            locks: admitted.locks.clone(),
+        })
+    }
+}
+
+impl Drop for InflightLockGuard {
+    fn drop(&mut self) {
+        self.inflight_locks.table().release(&self.locks);
+    }
+}

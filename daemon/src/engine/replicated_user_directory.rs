@@ -1,0 +1,121 @@
+//! Gives the authenticator access to State's users and password hashes.
+
+use crate::auth::{LoginAccount, UserAccountLookup};
+use crate::cluster::ClusterHandle;
+use crate::engine::login_validity::accepts_client_certs;
+use crate::local::cert_parsing::is_user_name;
+use crate::state::applied_state_publisher::AppliedStatePublisher;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::config_path::path;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::feature_level;
+use tiebeamd_front::service_trait::ClientCertificate;
+
+/// Looks up user accounts and tokens in this node's replicated state.
+pub struct ReplicatedUserDirectory {
+    applied: Arc<AppliedStatePublisher>,
+    cluster: Arc<ClusterHandle>,
+    cluster_id: String,
+}
+
+impl ReplicatedUserDirectory {
+    pub fn new(
+        applied: Arc<AppliedStatePublisher>,
+        cluster: Arc<ClusterHandle>,
+        cluster_id: String,
+    ) -> ReplicatedUserDirectory {
+        ReplicatedUserDirectory { applied, cluster, cluster_id }
+    }
+}
+
+/// The user that a certificate identifies, by its `tiebeam://` URI or else by its common name.
+fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option<String> {
+    let prefix = format!("tiebeam://{cluster_id}/user/");
+    let ours: Vec<&String> =
+        certificate.uris.iter().filter(|uri| uri.starts_with("tiebeam://")).collect();
+    match ours.as_slice() {
+        [] => certificate.common_name.clone(),
+        [uri] => uri.strip_prefix(&prefix).filter(|user| is_user_name(user)).map(str::to_owned),
+        _ => None,
+    }
+}
+
+fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
+    // Accept only real user names. The pseudo-user that writes to a bucket has a credential
+    // revision too, but must not be able to log in by certificate or token.
+    let credential_revision = state.user_entry_revision(name).filter(|_| is_user_name(name))?;
+    let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
+    let credential = state.credentials.get(name);
+    Some(LoginAccount {
+        name: name.to_owned(),
+        enabled: state.is_user_enabled(name),
+        credential_revision,
+        hash: credential.and_then(|credential| credential.hash.clone()),
+        userid: id.and_then(|id| id.as_u64()).and_then(|id| u32::try_from(id).ok()),
+    })
+}
+
+impl UserAccountLookup for ReplicatedUserDirectory {
+    fn account_by_name(&self, name: &str) -> Option<LoginAccount> {
+        load_account(&self.applied.state(), name)
+    }
+
+    fn account_by_uid(&self, userid: u32) -> Option<LoginAccount> {
+        let state = self.applied.state();
+        let users = state.config.get(&path(&["users"]))?;
+        let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
+        names
+            .filter_map(|name| load_account(&state, &name))
+            .find(|account| account.userid == Some(userid))
+    }
+
+    fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
+        // Check `ssl.cert_verify` again, because client certificates may have been disabled since
+        // the connection was opened.
+        accepts_client_certs(&self.applied.state())
+            .then(|| certificate_user(certificate, &self.cluster_id))?
+    }
+
+    fn is_token_revoked(&self, id: &str) -> bool {
+        crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
+    }
+
+    fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
+        self.applied.state().api_tokens.get(id).cloned()
+    }
+
+    fn now(&self) -> ClusterAndWallTime {
+        self.cluster.now_for_expiry()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.applied.state().feature_level
+    }
+
+    fn immediate_audit_log_index(&self) -> Option<u64> {
+        let state = self.applied.state();
+        (state.feature_level >= feature_level::RECORDED).then_some(state.applied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_names_one_user_of_this_cluster_or_nobody() {
+        let named = |uris: &[&str]| {
+            let uris = uris.iter().map(|uri| (*uri).to_owned()).collect();
+            let common_name = Some("alice".to_owned());
+            let certificate = ClientCertificate { common_name, uris, ..Default::default() };
+            certificate_user(&certificate, "c1")
+        };
+        assert_eq!(named(&["https://example.org/"]).as_deref(), Some("alice"));
+        assert_eq!(named(&["tiebeam://c1/user/bob"]).as_deref(), Some("bob"));
+        for nobody in ["tiebeam://c1/node/11/1", "tiebeam://c2/user/bob", "tiebeam://c1/user/a b"] {
+            assert_eq!(named(&[nobody]), None, "{nobody}");
+        }
+        assert_eq!(named(&["tiebeam://c1/user/bob", "tiebeam://c1/user/eve"]), None);
+    }
+}

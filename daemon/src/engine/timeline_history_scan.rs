@@ -1,0 +1,447 @@
+//! Scans the history of this node for `what_happened` and `config_log`.
+//!
+//! The history's indexes select the records that belong to a period or created a config revision,
+//! and only those records are read. If the master's clock was stepped, the records before the step
+//! have wrong times. A period is therefore searched separately in each span between two clock
+//! steps, shifted by that span's clock offset.
+
+use super::Engine;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::reader::{
+    ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader, RecordVisitor, ScannedHistoryRecord,
+    TimelineScanFilter,
+};
+use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::{Outcome, canonical, report};
+use tiebeamd_store::history::{
+    HistoryError, HistoryFilter, HistoryRecordIndexFields, HistoryRecordTypeFilter,
+    PAGE_RECORDS_MAX, record_touches_config_path,
+};
+
+/// The maximum difference between a record's time in the search index and the time in the record
+/// itself. The two differ because the index lists a config change under its commit time, and an
+/// event under the times of the neighbouring records.
+const MARGIN_US: i64 = 60_000_000;
+/// Clock offsets up to this size are not corrected.
+const TOLERANCE_US: i64 = 1_000_000;
+/// The maximum number of `clock_step` events (jumps of the master's wall clock) that are used to
+/// correct the times of records.
+const STEPS_MAX: usize = 1000;
+/// The maximum number of config changes that are buffered for sorting by revision. Sorting is
+/// needed because one log entry can archive many changes, in job id order.
+const UNSORTED_MAX: usize = 20_000;
+/// The maximum number of result pages that `find_previous_successful_job` reads.
+const SEARCH_PAGES_MAX: usize = 20;
+
+/// Scans the history, but only up to the newest record as of the given replicated state.
+pub struct HistoryScanner<'a> {
+    engine: &'a Engine,
+    state: Arc<State>,
+    /// The current error of the master's wall clock, in microseconds. It is positive if the clock
+    /// is ahead.
+    off_us: i64,
+    steps: OnceCell<Vec<(u64, Seen)>>,
+}
+
+/// A range of history records between two jumps of the master's wall clock.
+struct HistoryClockOffsetSpan {
+    first: u64,
+    last: u64,
+    off_us: i64,
+    /// The time of the clock jump that follows these records, and the clock's offset after that
+    /// jump.
+    next: Option<(Time, i64)>,
+}
+
+impl HistoryClockOffsetSpan {
+    /// Tests whether a record lies in the queried period after its time is corrected for the
+    /// clock's error, and returns the correction that was used. A record close to the next clock
+    /// jump is also tested with the correction after that jump. A jump is logged slightly after it
+    /// happens, so such a record may already have the new time.
+    fn clock_offset_if_in_period(
+        &self,
+        query: &TimelineScanFilter,
+        facts: &HistoryRecordIndexFields,
+    ) -> Option<i64> {
+        let ended = facts.end_time_by_master_clock();
+        let is_after_step = |(step, _): &(Time, i64)| {
+            (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
+        };
+        let next = self.next.filter(is_after_step).map(|(_, off_us)| off_us);
+        [self.off_us].into_iter().chain(next).find(|off_us| {
+            let (begun, slack) =
+                if facts.job_id().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
+            let off_us = if off_us.saturating_abs() > TOLERANCE_US { *off_us } else { 0 };
+            query.since.is_none_or(|since| ended.saturating_sub(off_us) + slack >= since.0)
+                && query.until.is_none_or(|until| begun.saturating_sub(off_us) - slack <= until.0)
+        })
+    }
+
+    fn history_filter(&self, query: &TimelineScanFilter) -> HistoryFilter {
+        let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
+        let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
+        HistoryFilter {
+            since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
+            until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
+            subjects: match query.events {
+                [] => HistoryRecordTypeFilter::Notable,
+                words => HistoryRecordTypeFilter::Events(words),
+            },
+            name: query.name.map(str::to_owned),
+            node: query.node,
+            first_record: self.first,
+            ..HistoryFilter::default()
+        }
+    }
+}
+
+fn log_history_read_error(error: HistoryError) -> JobError {
+    tracing::error!(error = %report::chain(&error), "cannot read the history");
+    JobError::failed("the history cannot be read; history_verify says where")
+}
+
+impl<'a> HistoryScanner<'a> {
+    /// Creates a scanner for the current State. `off_us` is how far the master's wall clock is
+    /// ahead of the true time. It is subtracted from the times in records.
+    pub fn new(engine: &'a Engine, off_us: i64) -> HistoryScanner<'a> {
+        HistoryScanner { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
+    }
+
+    /// Passes the index fields of matching records to `visit`, from record `last` backwards.
+    fn visit_history_index_backwards<T>(
+        &self,
+        mut filter: HistoryFilter,
+        owner: Option<&JobVisibilityScope>,
+        last: u64,
+        mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
+    ) -> Result<ControlFlow<T>, JobError> {
+        filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
+        let user = owner.map(|owner| owner.user.as_str());
+        let mut next = Some(last);
+        while let Some(last) = next {
+            let page = self.engine.history.search_returning_index_fields(
+                &filter,
+                user,
+                last,
+                PAGE_RECORDS_MAX,
+            );
+            let page = page.map_err(log_history_read_error)?;
+            for (index, facts) in page.records {
+                if let Break(end) = visit(index, facts)? {
+                    return Ok(Break(end));
+                }
+            }
+            next = page.next;
+        }
+        Ok(Continue(()))
+    }
+
+    /// Like `visit_history_index_backwards`, but also visits config changes that were committed
+    /// after `filter.until`.
+    fn visit_period_backwards<T>(
+        &self,
+        filter: HistoryFilter,
+        owner: Option<&JobVisibilityScope>,
+        last: u64,
+        mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
+    ) -> Result<ControlFlow<T>, JobError> {
+        let until =
+            filter.until.filter(|_| !matches!(filter.subjects, HistoryRecordTypeFilter::Events(_)));
+        for (index, facts) in self.config_changes_indexed_late(until, owner, last)? {
+            let fits = index >= filter.first_record
+                && filter.name.as_ref().is_none_or(|name| *name == facts.name);
+            if fits && let Break(end) = visit(index, facts)? {
+                return Ok(Break(end));
+            }
+        }
+        self.visit_history_index_backwards(filter, owner, last, visit)
+    }
+
+    fn record_bytes(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
+        Ok(self
+            .engine
+            .history
+            .record(index)
+            .map_err(log_history_read_error)?
+            .map(|record| record.canonical))
+    }
+
+    /// The records of config changes that are applied but not yet in the history, because they have
+    /// no commit timestamp yet. They are returned newest first, with provisional indices that
+    /// follow the newest history record.
+    fn unarchived_config_changes(
+        &self,
+        owner: Option<&JobVisibilityScope>,
+    ) -> Vec<(u64, Arc<JobRecord>)> {
+        let records = super::record_lookup::unarchived_revision_records(&self.state);
+        let newest = self.state.chain.index + records.len() as u64;
+        let numbered = (0..=newest).rev().zip(records);
+        let is_visible = |record: &JobRecord| {
+            owner.is_none_or(|owner| owner.owns_job(&record.user, &record.job))
+        };
+        numbered.filter(|(_, record)| is_visible(record)).collect()
+    }
+
+    /// The config changes whose jobs ended by `until`, but which the history index lists under a
+    /// later time, newest first. This happens to the last changes before an outage, which get their
+    /// commit timestamp only when the cluster is back.
+    fn config_changes_indexed_late(
+        &self,
+        until: Option<Time>,
+        owner: Option<&JobVisibilityScope>,
+        last: u64,
+    ) -> Result<Vec<(u64, HistoryRecordIndexFields)>, JobError> {
+        let Some(until) = until else { return Ok(Vec::new()) };
+        let history = &self.engine.history;
+        let filter = HistoryFilter {
+            subjects: HistoryRecordTypeFilter::Changes,
+            until: Some(until),
+            ..HistoryFilter::default()
+        };
+        let indexed = self.visit_history_index_backwards(filter, None, last, |_, facts| {
+            Ok(Break(facts.revision))
+        })?;
+        let mut late = Vec::new();
+        for revision in indexed.break_value().flatten().unwrap_or(1) + 1.. {
+            let Some(record) = history.revision_record(revision).map_err(log_history_read_error)?
+            else {
+                break;
+            };
+            let summary = Seen::read(&record.canonical);
+            if summary.at() > until || record.link.index > last {
+                break;
+            }
+            let facts = HistoryRecordIndexFields::from_json(&record.canonical);
+            let job = summary.job.as_deref().unwrap_or_default();
+            if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns_job(&facts.user, job)) {
+                late.push((record.link.index, facts));
+            }
+        }
+        late.reverse();
+        Ok(late)
+    }
+
+    /// Splits the history into spans at the points where the master's wall clock jumped. The newest
+    /// span comes first.
+    fn split_at_clock_steps(&self) -> Result<Vec<HistoryClockOffsetSpan>, JobError> {
+        let mut spans = Vec::new();
+        let mut span = HistoryClockOffsetSpan {
+            first: 0,
+            last: self.state.chain.index,
+            off_us: self.off_us,
+            next: None,
+        };
+        for (index, step) in self.clock_step_events()? {
+            let earlier = HistoryClockOffsetSpan {
+                first: 0,
+                last: index.saturating_sub(1),
+                off_us: span.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
+                next: Some((step.time, span.off_us)),
+            };
+            spans.push(HistoryClockOffsetSpan { first: *index, ..span });
+            span = earlier;
+        }
+        spans.push(span);
+        Ok(spans)
+    }
+
+    /// Determines whether a scan that reached the oldest record has covered everything since
+    /// `since`, or was cut short by a gap or by deleted records.
+    fn scan_coverage_since(&self, since: Option<Time>) -> Result<HistoryScanCoverage, JobError> {
+        let history = &self.engine.history;
+        let floor = self.state.chain.floor_index.max(1);
+        let time_from = |index: u64| {
+            let records =
+                history.records_in_range(index, u64::MAX).map_err(log_history_read_error)?;
+            Ok::<_, JobError>(records.first().map(|first| Seen::read(&first.canonical).at()))
+        };
+        if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
+            && time_from(last_missing + 1)?.is_none_or(|time| Some(time) > since)
+        {
+            return Ok(HistoryScanCoverage::Gap);
+        }
+        let oldest = if floor > 1 { time_from(floor)? } else { None };
+        Ok(oldest
+            .filter(|time| Some(*time) > since)
+            .map_or(HistoryScanCoverage::Complete, HistoryScanCoverage::Deleted))
+    }
+}
+
+impl JobHistoryReader for HistoryScanner<'_> {
+    fn scan_records(
+        &self,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, JobError> {
+        let owner = query.owner.as_ref();
+        for (index, record) in self.unarchived_config_changes(owner) {
+            let fits =
+                query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
+            let canonical = &canonical::of_sorted(&*record);
+            if fits
+                && visit(ScannedHistoryRecord { index, canonical, off_us: self.off_us }).is_break()
+            {
+                return Ok(HistoryScanCoverage::Complete);
+            }
+        }
+        let mut count = 0;
+        for span in self.split_at_clock_steps()? {
+            let filter = span.history_filter(query);
+            let end = self.visit_period_backwards(filter, owner, span.last, |index, facts| {
+                let Some(off_us) = span.clock_offset_if_in_period(query, &facts) else {
+                    return Ok(Continue(()));
+                };
+                let off_us = if off_us.saturating_abs() > TOLERANCE_US { off_us } else { 0 };
+                count += 1;
+                if count > RECORDS_READ_MAX {
+                    let time = Time(facts.end_time_by_master_clock().saturating_sub(off_us));
+                    return Ok(Break(HistoryScanCoverage::Limit { time, revision: None }));
+                }
+                let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
+                Ok(visit(ScannedHistoryRecord { index, canonical: &canonical, off_us })
+                    .map_break(|()| HistoryScanCoverage::Complete))
+            })?;
+            if let Break(coverage) = end {
+                return Ok(coverage);
+            }
+        }
+        self.scan_coverage_since(query.since)
+    }
+
+    fn scan_config_changes(
+        &self,
+        query: &ConfigChangeQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, JobError> {
+        let owner = query.owner.as_ref();
+        let last = query.last_revision.unwrap_or(u64::MAX);
+        let mut offer = |index: u64, canonical: &[u8]| {
+            if !record_touches_config_path(canonical, query.path.as_str()) {
+                return Continue(());
+            }
+            visit(ScannedHistoryRecord { index, canonical, off_us: 0 })
+                .map_break(|()| HistoryScanCoverage::Complete)
+        };
+        for (index, record) in self.unarchived_config_changes(owner) {
+            let revision = record.result.result_revision.unwrap_or(0);
+            if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
+                return Ok(HistoryScanCoverage::Complete);
+            }
+        }
+        let mut count = 0;
+        let mut read = |revision: u64, (index, time): (u64, Time)| {
+            if revision < query.first_revision || Some(time) < query.since {
+                return Ok(Break(HistoryScanCoverage::Complete));
+            }
+            count += 1;
+            if count > CHANGES_SCANNED_MAX {
+                return Ok(Break(HistoryScanCoverage::Limit {
+                    time,
+                    revision: Some(revision + 1),
+                }));
+            }
+            let canonical = self.record_bytes(index)?;
+            Ok::<_, JobError>(canonical.map_or(Continue(()), |bytes| offer(index, &bytes)))
+        };
+        let until = query.until.map(|until| Time(until.0.saturating_add(MARGIN_US)));
+        let filter = HistoryFilter {
+            subjects: HistoryRecordTypeFilter::Changes,
+            until,
+            ..HistoryFilter::default()
+        };
+        let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
+        let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
+        let end =
+            self.visit_period_backwards(filter, owner, self.state.chain.index, |index, facts| {
+                let revision = facts.revision.filter(|revision| *revision <= last);
+                unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
+                while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
+                    let Some((revision, position)) = unsorted.pop_last() else { break };
+                    expected = revision.saturating_sub(1);
+                    if let Break(coverage) = read(revision, position)? {
+                        return Ok(Break(coverage));
+                    }
+                }
+                Ok(Continue(()))
+            })?;
+        if let Break(coverage) = end {
+            return Ok(coverage);
+        }
+        for (revision, position) in unsorted.into_iter().rev() {
+            if let Break(coverage) = read(revision, position)? {
+                return Ok(coverage);
+            }
+        }
+        self.scan_coverage_since(query.since)
+    }
+
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError> {
+        if let Some(steps) = self.steps.get() {
+            return Ok(steps);
+        }
+        let mut steps = Vec::new();
+        let filter = HistoryFilter {
+            subjects: HistoryRecordTypeFilter::Events(&["clock_step"]),
+            ..HistoryFilter::default()
+        };
+        let _ = self.visit_history_index_backwards(
+            filter,
+            None,
+            self.state.chain.index,
+            |index, facts| {
+                // An index from an older version lacks event names, so other events can match the
+                // filter too. Read only the records whose `note` is a number, because a
+                // `clock_step` event stores the size of the clock's jump there.
+                if facts.note.parse::<i64>().is_ok() {
+                    let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
+                    steps.extend(
+                        seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)),
+                    );
+                }
+                Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
+            },
+        )?;
+        Ok(self.steps.get_or_init(|| steps))
+    }
+}
+
+/// Finds the latest successful job that precedes `job` and has the same name and parameters.
+///
+/// # Errors
+/// The history cannot be read.
+pub fn find_previous_successful_job(
+    engine: &Arc<Engine>,
+    job: &Seen,
+) -> Result<Option<Seen>, HistoryError> {
+    let filter = HistoryFilter {
+        name: Some(job.name.clone()),
+        outcome: Some(Outcome::Ok),
+        until: Some(job.at()),
+        ..HistoryFilter::default()
+    };
+    let mut cursor = None;
+    for _ in 0..SEARCH_PAGES_MAX {
+        let page = engine.history.search(&filter, None, cursor.as_deref(), 200)?;
+        for id in page.records.iter().filter_map(|summary| summary["job"].as_str()) {
+            let record = engine.history.job_record(id)?;
+            let seen = record.map(|record| Seen::read(&record.canonical));
+            if let Some(seen) = seen.filter(|seen| seen.parameters == job.parameters) {
+                return Ok(Some(seen));
+            }
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,201 @@
+//! Gives database jobs access to the cluster: reads a database's health, proposes failover steps,
+//! and runs read-only queries and commands on a node's database volumes.
+
+use super::job_runtime_services::DaemonJobEnvironment;
+use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
+use crate::engine::{Engine, postgres_child_process};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
+use tiebeam_core::raft_proposal::Body;
+use tiebeam_databases::backup_upgrade_node_requests::{
+    BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
+};
+use tiebeam_databases::database_config;
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, DatabaseNodeRequest};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::DatabaseAccessForJobs;
+use tiebeamd_host::ProcessSpawnSpec;
+use zeroize::Zeroizing;
+
+/// The time for which a job waits until every database instance has reported its status. A newly
+/// elected master has no reports yet.
+const STATUS_WAIT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl DatabaseAccessForJobs for DaemonJobEnvironment {
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { database_health(&engine, &name).await })
+    }
+
+    fn query_volume_on_node(
+        &self,
+        node: u32,
+        request: DatabaseNodeRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { send_volume_query_to_node(&engine, node, request).await })
+    }
+
+    fn propose_failover_step(
+        &self,
+        step: DatabaseFailoverStepProposal,
+    ) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_side_effects_allowed();
+        Box::pin(async move {
+            live?;
+            propose_step(&engine, step).await
+        })
+    }
+
+    fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_side_effects_allowed();
+        Box::pin(async move {
+            live?;
+            super::child_job::cancel_job(&engine, job, user).await;
+            Ok(())
+        })
+    }
+}
+
+async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealthView> {
+    let deadline = Instant::now() + STATUS_WAIT;
+    loop {
+        let state = engine.applied.state();
+        let database = database_config::database(&state, name)?;
+        let health = engine.database_health(&state, database);
+        let mut observed = health.instances.values().chain(health.spares.values());
+        let is_known = observed.all(|one| one.is_offline || one.status.is_some());
+        if is_known || health.database.failover.is_none() || Instant::now() > deadline {
+            return Some(health);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Proposes a database job's state change, and retries until the change is in the raft log. A retry
+/// may log the change twice, which is harmless: the change is valid only for the database's current
+/// epoch or restart number, and applying the first entry changes that number.
+async fn propose_step(
+    engine: &Engine,
+    proposal: DatabaseFailoverStepProposal,
+) -> Result<(), JobError> {
+    while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
+        if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {
+            return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
+        }
+    }
+    Ok(())
+}
+
+async fn send_volume_query_to_node(
+    engine: &Engine,
+    node: u32,
+    request: DatabaseNodeRequest,
+) -> Result<Value, String> {
+    if node == engine.identity.node_id {
+        return run_local_volume_query(engine, request).await;
+    }
+    let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
+    let request =
+        peer_rpc::build_post_request("/volume-query".to_owned(), json!(request).to_string());
+    let response = engine.cluster.request_peer(member, request, timeout).await;
+    let response = response.map_err(|error| tiebeam_proto::report::chain(&error))?;
+    serde_json::from_slice(&response).map_err(|error| error.to_string())?
+}
+
+/// Runs a read-only request about a database volume on this node, in a `tiebeamd postgres` process.
+///
+/// # Errors
+/// The request failed, or it is not read-only. A request that changes something must run as a job
+/// command, which is recorded in the raft log.
+pub async fn run_local_volume_query(
+    engine: &Engine,
+    request: DatabaseNodeRequest,
+) -> Result<Value, String> {
+    if !request.operation.is_query() {
+        return Err("this request must be a command".to_owned());
+    }
+    let disk = engine.settings.load().databases.disks.get(&request.disk).cloned();
+    if let Some(disk) = disk.filter(|disk| disk.starts_with(&engine.data)) {
+        return Err(format!(
+            "{} is inside the daemon's data directory, which is closed to PostgreSQL: change \
+             databases.disks",
+            disk.display()
+        ));
+    }
+    let timeout_s = request.operation.timeout_s();
+    let store = backup_store_for_request(engine, &request);
+    let input = encode_volume_request_stdin(engine, request, store);
+    let program = engine.host.daemon_binary_path();
+    let output = postgres_child_process::run_volume_request(program, &input, timeout_s).await?;
+    serde_json::from_slice(&output).map_err(|error| error.to_string())
+}
+
+fn backup_store_for_request(
+    engine: &Engine,
+    request: &DatabaseNodeRequest,
+) -> Option<BackupRepositoryConnection> {
+    let DatabaseNodeOperation::Store { remote_volume, .. } = &request.operation else {
+        return None;
+    };
+    postgres_child_process::backup_store_with_keys(engine, &engine.applied.state(), remote_volume)
+}
+
+fn encode_volume_request_stdin(
+    engine: &Engine,
+    request: DatabaseNodeRequest,
+    store: Option<BackupRepositoryConnection>,
+) -> Zeroizing<Vec<u8>> {
+    let settings = engine.settings.load();
+    postgres_child_process::encode_volume_request(
+        &settings.databases,
+        settings.listen.ip(),
+        request,
+        store,
+    )
+}
+
+/// Fills in `spec` so that the command runs `tiebeamd postgres` with the volume request on standard
+/// input.
+pub fn prepare_volume_command(
+    engine: &Engine,
+    mut request: DatabaseNodeRequest,
+    spec: &mut ProcessSpawnSpec,
+) {
+    let password = match &mut request.operation {
+        DatabaseNodeOperation::CreateInstance(options)
+        | DatabaseNodeOperation::Store {
+            operation:
+                DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions { seed: options, .. }),
+            ..
+        } => {
+            let state = engine.applied.state();
+            let stored = || {
+                postgres_child_process::decrypt_database_passwords(
+                    engine,
+                    &state,
+                    &options.database,
+                )
+            };
+            options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
+            options.admin_password.clone()
+        }
+        DatabaseNodeOperation::SetAdminPassword(change) => Some(change.password.clone()),
+        _ => None,
+    };
+    let store = backup_store_for_request(engine, &request);
+    let secret_key = store.as_ref().and_then(|store| store.keys.clone()).map(|(_, secret)| secret);
+    spec.secrets = password.into_iter().chain(secret_key).map(Zeroizing::new).collect();
+    let program = engine.host.daemon_binary_path().to_string_lossy();
+    let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
+    spec.argv = argv.map(String::from).into();
+    spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
+    spec.stdin = encode_volume_request_stdin(engine, request, store);
+}

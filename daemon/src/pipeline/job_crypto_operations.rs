@@ -1,0 +1,84 @@
+//! Gives jobs the operations that need secret keys: hashing passwords, encrypting and deriving
+//! secrets, and checking certificates. Job code never sees a key itself.
+
+use super::job_runtime_services::DaemonJobEnvironment;
+use super::node_command_dispatch::log_internal_error;
+use crate::background::certificates::served_certificate;
+use crate::local::secret_wrapper::Secret;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::sync::Arc;
+use tiebeam_core::ConfigPath;
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::{
+    CryptoOperationsForJobs, DerivedSecretHashAndNonce, SealedSecret,
+    ServerCertificateValidationRequest, ValidatedTlsCertificateChain,
+};
+use tiebeam_proto::canonical;
+
+impl CryptoOperationsForJobs for DaemonJobEnvironment {
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let password = Arc::new(Secret::new(password));
+            let hashed = engine.auth.password_service().hash(password).await;
+            hashed.map_err(|error| JobError::Failed(error.to_string()))
+        })
+    }
+
+    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
+        crate::auth::check_imported_hash(hash).map_err(|error| JobError::Failed(error.to_string()))
+    }
+
+    fn seal(&self, path: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        let keys = &self.engine.keys.cluster;
+        let text =
+            keys.seal(&plain).map_err(|error| log_internal_error("seal a secret", &error))?;
+        let digest = keys
+            .secret_commitment(&self.facts.nonce, path.as_str(), &plain)
+            .map_err(|error| log_internal_error("commit to a secret", &error))?;
+        Ok(SealedSecret { text, digest })
+    }
+
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+        let keys = &self.engine.keys.cluster;
+        let nonce = self.facts.nonce.clone();
+        let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
+        let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
+        DerivedSecretHashAndNonce { hash: hash.unwrap_or_default(), nonce }
+    }
+
+    fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+        let keys = &self.engine.keys.cluster;
+        let secret = keys.derive_one_time_secret(purpose, subject, &self.facts.nonce);
+        Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
+    }
+
+    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
+        let keys = &self.engine.keys.cluster;
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        // A removed node still has the older cluster keys, so a secret that is encrypted with an
+        // older key must be encrypted again.
+        keys.is_sealed_with_newest_key(sealed)
+            && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+    }
+
+    fn check_certificate(
+        &self,
+        offer: &ServerCertificateValidationRequest,
+    ) -> Result<ValidatedTlsCertificateChain, JobError> {
+        served_certificate::validate_certificate(&self.engine, offer)
+    }
+
+    fn certificates(&self) -> Value {
+        served_certificate::describe_certificates(&self.engine)
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        let facts = served_certificate::describe_certificates(&self.engine);
+        let found = facts["authority"]["fingerprint"].as_str();
+        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
+        found.ok_or_else(|| JobError::failed("the CA certificate cannot be read"))
+    }
+}

@@ -1,0 +1,590 @@
+//! The daemon's implementation of [`tiebeam_jobs::JobEnvironment`], the environment through which
+//! job functions reach commands, clocks, secrets, the history, the cluster and devices.
+
+use super::child_job;
+use super::leadership_transfer::transfer_leadership;
+use super::node_command_dispatch::{self, log_internal_error};
+use super::propose_job_entries::{memoize_job_value, propose_job_entry};
+use crate::background::health;
+use crate::cluster::master_succession;
+use crate::engine::Engine;
+use crate::engine::{record_lookup, timeline_history_scan};
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
+use crate::state::job_progress::JobProgressUpdate;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tiebeam_core::apply::cluster_recovery::GAP;
+use tiebeam_core::apply::history_truncation::TREE_EVERY;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::{AcquireJobLockProposal, Body};
+use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
+use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::{
+    ChildJobRequest, DaemonProcessInfo, JobEnvironment, JobOsCommandRequest, SupportArchiveRequest,
+    WrittenSupportArchive,
+};
+use tiebeam_jobs::environment_traits::{
+    ClusterAccessForJobs, CryptoOperationsForJobs, DatabaseAccessForJobs, DeviceAccessForJobs,
+    HistoryAccessForJobs, JobClock, ReplicatedFileAccessForJobs,
+};
+use tiebeam_jobs::reader::HistoryReadFn;
+use tiebeam_proto::canonical;
+use tiebeam_proto::plugin::PluginResultFile;
+use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::rollout::TemplateRolloutStep;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinError;
+
+/// The maximum number of config changes that are undone to rebuild an old revision. The history
+/// stores a full copy of the configuration every `TREE_EVERY` revisions. The limit is twice that
+/// distance, because the newest copy reaches the history only after its change is marked committed.
+const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
+
+/// Allows one scan of the whole history at a time. Such a scan occupies a thread of the blocking
+/// pool for minutes, and logins need the same small pool.
+static FULL_SCAN: Semaphore = Semaphore::const_new(1);
+
+/// Limits concurrent history scans by the jobs `what_happened` and `config_log`. The limit is half
+/// the cores, clamped to the range 2 to 4. The minimum of 2 keeps one long scan from blocking all
+/// others.
+static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    Semaphore::new((cores / 2).clamp(2, 4))
+});
+
+#[derive(Clone, Debug)]
+pub struct JobExecutionIdentity {
+    /// A random value of this job. The job's record shows each secret as a salted hash, and the
+    /// salts are derived from this value.
+    pub nonce: String,
+    /// The handle of a job that is stored in the replicated state while it runs. `None` for an
+    /// unrecorded read and for a job that completes in a single log entry. Those jobs cannot run
+    /// commands.
+    pub live: Option<RunningJobHandle>,
+}
+
+/// A job that is stored in the replicated State while it runs, and so may run commands and child
+/// jobs.
+#[derive(Clone, Debug)]
+pub struct RunningJobHandle {
+    pub sequence: u64,
+    pub id: String,
+    /// Becomes true when the scheduler stops waiting for the job's commands.
+    pub given_up: watch::Receiver<bool>,
+}
+
+/// The environment of one run of a job function. It implements the traits through which job code
+/// reaches commands, clocks, secrets, the history and the cluster.
+pub struct DaemonJobEnvironment {
+    pub(super) engine: Arc<Engine>,
+    pub(super) facts: JobExecutionIdentity,
+    pub(super) is_dry_run: bool,
+}
+
+impl DaemonJobEnvironment {
+    pub fn new(engine: Arc<Engine>, facts: JobExecutionIdentity) -> DaemonJobEnvironment {
+        DaemonJobEnvironment { engine, facts, is_dry_run: false }
+    }
+
+    /// Returns the running job's handle if the job may run commands and child jobs. A dry run
+    /// always gets an error, so that it has no side effects whatever its job function requests.
+    pub(super) fn require_side_effects_allowed(&self) -> Result<RunningJobHandle, JobError> {
+        if self.own_job().is_some_and(|job| job.record.is_preview()) {
+            return Err(JobError::failed("a dry run has no commands and no child jobs"));
+        }
+        let none = || {
+            JobError::failed("a job that is done in one log entry has no commands or child jobs")
+        };
+        self.facts.live.clone().ok_or_else(none)
+    }
+
+    /// Awaits `wait`, but returns `None` as soon as the job is being stopped. A cancelled job that
+    /// is only waiting therefore ends at once, instead of after the grace period that running
+    /// commands get.
+    fn await_unless_stopped<T: Send + 'static>(
+        &self,
+        wait: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, Option<T>> {
+        let engine = self.engine.clone();
+        let live = self.facts.live.clone();
+        Box::pin(async move {
+            let Some(RunningJobHandle { sequence, .. }) = live else { return Some(wait.await) };
+            tokio::select! {
+                done = wait => Some(done),
+                () = wait_for_job_stop(&engine, sequence) => {
+                    // Once the job is being stopped, every sleep returns immediately. Yield here,
+                    // so that a job function that sleeps in a loop does not block the runtime's
+                    // thread.
+                    tokio::task::yield_now().await;
+                    None
+                }
+            }
+        })
+    }
+}
+
+impl JobEnvironment for DaemonJobEnvironment {
+    fn clock(&self) -> &dyn JobClock {
+        self
+    }
+
+    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+        self
+    }
+
+    fn history(&self) -> &dyn HistoryAccessForJobs {
+        self
+    }
+
+    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+        self
+    }
+
+    fn devices(&self) -> &dyn DeviceAccessForJobs {
+        self
+    }
+
+    fn files(&self) -> &dyn ReplicatedFileAccessForJobs {
+        self
+    }
+
+    fn databases(&self) -> &dyn DatabaseAccessForJobs {
+        self
+    }
+
+    fn run_command(
+        &self,
+        request: JobOsCommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let engine = self.engine.clone();
+        // Two kinds of command are allowed even in a dry run, because they change nothing: a
+        // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
+        let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
+        let is_diff =
+            request.template.as_ref().is_some_and(|it| it.step == TemplateRolloutStep::Diff);
+        let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
+        let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
+        Box::pin(
+            async move { node_command_dispatch::run_node_command(&engine, live?, request).await },
+        )
+    }
+
+    fn command_program_result(
+        &self,
+        key: &str,
+    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>> {
+        let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
+        Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    }
+
+    fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_side_effects_allowed();
+        Box::pin(async move {
+            let job = live?.sequence;
+            propose_job_entry(&engine, job, Body::Acquire(AcquireJobLockProposal { job, lock }))
+                .await
+        })
+    }
+
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let live = self.facts.live.as_ref()?;
+        find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
+    }
+
+    fn recorded_value(&self, key: &str) -> Option<Value> {
+        let live = self.facts.live.as_ref()?;
+        recorded_value(&self.engine.applied.state(), live.sequence, key)
+    }
+
+    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        let live = self.facts.live.clone();
+        let key = key.to_owned();
+        Box::pin(async move {
+            let live = live.ok_or_else(|| {
+                JobError::failed("a job that is done in one entry is never run again")
+            })?;
+            memoize_job_value(&engine, live.sequence, key, value).await
+        })
+    }
+
+    fn run_child(
+        &self,
+        child: ChildJobRequest,
+    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_side_effects_allowed();
+        Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
+    }
+
+    fn latest_state(&self) -> Arc<State> {
+        self.engine.applied.state()
+    }
+
+    fn report_progress(&self, percent: u8, text: &str) {
+        let Some(RunningJobHandle { id, .. }) = &self.facts.live else { return };
+        let state = self.engine.applied.state();
+        let Some(job) = state.live_job(id) else { return };
+        let (job, user) = (id.clone(), job.record.user.to_string());
+        self.engine.metrics.progress.record_update(JobProgressUpdate {
+            job,
+            user,
+            percent,
+            text: text.to_owned(),
+        });
+    }
+}
+
+impl JobClock for DaemonJobEnvironment {
+    fn now(&self) -> Time {
+        self.engine.proposer.wall_now()
+    }
+
+    fn suspect_offset_us(&self) -> Option<i64> {
+        self.engine.cluster.clocks.suspect_offset_us(&self.engine.applied.state())
+    }
+
+    fn clock_error_us(&self) -> i64 {
+        self.engine.cluster.clocks.own_clock_error_us(&self.engine.applied.state())
+    }
+
+    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
+        self.engine.now_for_expiry()
+    }
+
+    fn cluster_time_us(&self) -> u64 {
+        self.engine.applied.cluster_time_us()
+    }
+
+    fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> {
+        crate::local::wall_clock::time_zone(name)
+    }
+
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+        let wait =
+            self.await_unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
+        Box::pin(async move {
+            wait.await;
+        })
+    }
+}
+
+impl HistoryAccessForJobs for DaemonJobEnvironment {
+    fn account_first_job_sequence(&self, user: &str) -> u64 {
+        self.engine.first_job_sequence_of_account(user)
+    }
+
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        record_lookup::find_revision_record(&self.engine, revision)
+            .map_err(|error| log_internal_error("read the history", &error))
+    }
+
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        let off_us = self.clock_error_us();
+        Box::pin(async move {
+            let read = run_blocking_with_permit(&SCANS, move || {
+                reading(&timeline_history_scan::HistoryScanner::new(&engine, off_us))
+            })
+            .await;
+            read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
+        })
+    }
+
+    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
+        let found = self
+            .engine
+            .job_record(id)
+            .map_err(|error| log_internal_error("read the history", &error))?;
+        Ok(found.map(|(record, _)| Seen::read(&canonical::of_sorted(&*record))))
+    }
+
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+        timeline_history_scan::find_previous_successful_job(&self.engine, job)
+            .map_err(|error| log_internal_error("read the history", &error))
+    }
+
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
+        let state = self.engine.applied.state();
+        let unknown = || {
+            let newest = state.revision;
+            let text = format!(
+                "unknown_revision: revision {revision} is not kept; the newest is {newest}"
+            );
+            JobError::Failed(text)
+        };
+        if revision == 0 || revision > state.revision {
+            return Err(unknown());
+        }
+        let (mut tree, mut at) = self.nearest_full_config(&state, revision)?;
+        let mut steps = 0;
+        while at > revision {
+            let records = record_lookup::list_revision_records(&self.engine, Some(at + 1), 256)
+                .map_err(|error| log_internal_error("read the history", &error))?;
+            for record in &records {
+                if record.result.result_revision != Some(at) || steps > UNDO_STEPS_MAX {
+                    return Err(unknown());
+                }
+                if at == revision {
+                    break;
+                }
+                tree = tree_diff::config_before_changes(&tree, &record.change, at)?;
+                at = previous_revision(at, record);
+                steps += 1;
+            }
+            if records.is_empty() {
+                return Err(unknown());
+            }
+        }
+        // A restore or recovery makes the revision numbers jump ahead. If the loop stepped past
+        // `revision`, that number was skipped and never existed.
+        if at == revision { Ok(tree) } else { Err(unknown()) }
+    }
+
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let verified =
+                run_blocking_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
+            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
+        })
+    }
+
+    fn job_record(&self, job: &str) -> Option<Arc<JobRecord>> {
+        Some(self.engine.job_record(job).ok()??.0)
+    }
+
+    fn job_progress_text(&self, job: &str) -> Option<String> {
+        Some(self.engine.metrics.progress.latest_for_job(job)?.1)
+    }
+}
+
+impl ClusterAccessForJobs for DaemonJobEnvironment {
+    fn master_and_term(&self) -> (u32, u64) {
+        (self.engine.identity.node_id, self.engine.role.borrow().term)
+    }
+
+    fn node_facts(&self, node: u32) -> Value {
+        health::node_facts(&self.engine, node)
+    }
+
+    fn node_state(&self, node: u32) -> MemberLiveness {
+        self.engine.cluster.node_liveness(node)
+    }
+
+    fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool {
+        let elapsed = Duration::from_micros(self.cluster_time_us().saturating_sub(since_us));
+        let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
+        let ago = raft_id.and_then(|raft_id| self.engine.cluster.since_last_contact(raft_id));
+        node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < elapsed)
+    }
+
+    fn node_boot_time(&self, node: u32) -> Option<String> {
+        health::node_facts(&self.engine, node)["booted"].as_str().map(str::to_owned)
+    }
+
+    fn health(&self) -> Value {
+        health::health_report(&self.engine)
+    }
+
+    fn wait_for_config_published(
+        &self,
+        node: u32,
+        revision: u64,
+        timeout_s: u64,
+    ) -> BoxFuture<'static, bool> {
+        let engine = self.engine.clone();
+        let wait = async move {
+            let limit = std::time::Duration::from_secs(timeout_s);
+            if node == engine.identity.node_id {
+                let wait = engine.published.wait_for(revision);
+                return tokio::time::timeout(limit, wait).await.is_ok();
+            }
+            let published = || {
+                let state = engine.applied.state();
+                let member = state.members.get(&node)?.raft_id;
+                engine.cluster.last_member_report(member).map(|report| report.published)
+            };
+            let wait = async {
+                while published() < Some(revision) {
+                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                }
+            };
+            tokio::time::timeout(limit, wait).await.is_ok()
+        };
+        let wait = self.await_unless_stopped(wait);
+        Box::pin(async move { wait.await.unwrap_or(false) })
+    }
+
+    fn query_or_restart_daemon(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonProcessInfo>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            super::daemon_restart_request::query_or_restart_daemon(&engine, node, ending).await
+        })
+    }
+
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
+        let engine = self.engine.clone();
+        let job = self.require_side_effects_allowed().map(|live| live.id).unwrap_or_default();
+        Box::pin(async move {
+            crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
+                .await
+        })
+    }
+
+    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.background_task_errors.errors_of_kind(kind).remove(subject)
+    }
+
+    fn is_caught_up(&self, node: u32) -> bool {
+        master_succession::is_nearly_caught_up(
+            &self.engine.cluster,
+            &self.engine.applied.state(),
+            node,
+        )
+    }
+
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let to = to.to_vec();
+        Box::pin(async move { transfer_leadership(&engine, &to).await })
+    }
+
+    fn write_support_archive(
+        &self,
+        request: SupportArchiveRequest,
+    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
+        let engine = self.engine.clone();
+        let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
+        Box::pin(async move {
+            crate::background::health::support_archive::create_support_archive(
+                &engine, &job, request,
+            )
+            .await
+        })
+    }
+}
+
+impl DeviceAccessForJobs for DaemonJobEnvironment {
+    fn send_probe_request(
+        &self,
+        node: u32,
+        survey: DevicePollRequest,
+    ) -> BoxFuture<'static, DevicePollResult> {
+        let engine = self.engine.clone();
+        let is_live = self.facts.live.is_some();
+        let pending = self.await_unless_stopped(async move {
+            tokio::select! {
+                found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {
+                    Some(found)
+                }
+                // On shutdown, abort the probe request only for a job that is not in the replicated
+                // state, because a caller is waiting for that job. A job in the replicated state
+                // continues under the next master instead.
+                () = engine.stop.cancelled(), if !is_live => None,
+            }
+        });
+        let stopped = || Err(DeviceCheckFailureKind::Late.into_failure("the probe was stopped"));
+        Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
+    }
+
+    fn call_image_store(
+        &self,
+        node: u32,
+        request: FirmwareImageStoreRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        let done = self.await_unless_stopped(async move {
+            super::firmware_image_requests::send_image_request(&engine, node, request).await
+        });
+        Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    }
+}
+
+impl DaemonJobEnvironment {
+    /// Returns the first full configuration that is available at or after `revision`, with its
+    /// revision. That is either a copy stored in the history or the current configuration.
+    fn nearest_full_config(
+        &self,
+        state: &State,
+        revision: u64,
+    ) -> Result<(ConfigTree, u64), JobError> {
+        // The history stores a full configuration at every multiple of `TREE_EVERY`, and also for
+        // the first revision after a restore or recovery, which is a multiple of `GAP`.
+        for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
+            if full >= state.revision {
+                continue;
+            }
+            let found = record_lookup::stored_full_config_at(&self.engine, full);
+            let found = found.map_err(|error| log_internal_error("read the history", &error))?;
+            if let Some(record) = found {
+                let tree = ConfigTree::new().set(&ConfigPath::root(), &record.tree.config, full)?;
+                return Ok((tree, full));
+            }
+        }
+        Ok((state.config.clone(), state.revision))
+    }
+}
+
+/// Runs long blocking work while holding a semaphore permit. The blocking task owns the permit,
+/// because the task keeps running even if the caller stops waiting.
+async fn run_blocking_with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let permit = permits.acquire().await;
+    let work = move || {
+        let done = work();
+        drop(permit);
+        done
+    };
+    tokio::task::spawn_blocking(work).await
+}
+
+/// Returns the config revision before `revision`. `record` is the job that created `revision`. The
+/// result is not always `revision - 1`, because revision numbers jump when a restore or recovery
+/// starts a new incarnation of the cluster.
+fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
+    if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_one_history_verification_runs_at_a_time() {
+        let (go_on, waits) = std::sync::mpsc::channel::<()>();
+        let (begun, begins) = tokio::sync::oneshot::channel();
+        let first = tokio::spawn(run_blocking_with_permit(&FULL_SCAN, move || {
+            let _ = begun.send(());
+            let _ = waits.recv();
+        }));
+        begins.await.unwrap();
+        let second = tokio::spawn(run_blocking_with_permit(&FULL_SCAN, || ()));
+        assert!(FULL_SCAN.try_acquire().is_err(), "the second one waits");
+        drop(go_on);
+        first.await.unwrap().unwrap();
+        second.await.unwrap().unwrap();
+    }
+}

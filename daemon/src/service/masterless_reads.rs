@@ -1,0 +1,65 @@
+//! Runs the job `what_happened`, which reports recent events from the history, on this node's own
+//! data while there is no master. Operators need that report most during such an outage.
+
+use super::rpc_methods::arguments::RpcArguments;
+use crate::engine::Engine;
+use crate::pipeline::job_function_runner;
+use crate::pipeline::job_runtime_services::JobExecutionIdentity;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
+use tiebeamd_front::service_trait::RpcCallContext;
+
+/// The only job that runs without a master.
+const JOB: &str = "what_happened";
+
+/// Whether a call is a `job_exec` of `what_happened`.
+pub fn can_answer_locally(method: &str, params: &Params) -> bool {
+    method == "job_exec" && super::rpc_methods::requested_job_name(params) == Some(JOB)
+}
+
+/// Runs `what_happened` locally for a call that found no master. Returns `None` for any other call,
+/// and for one without a login or with invalid arguments.
+pub async fn answer_locally(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    method: &str,
+    params: Params,
+) -> Option<Result<Value, RpcError>> {
+    if !can_answer_locally(method, &params) {
+        return None;
+    }
+    let arguments = RpcArguments::from_params("job_exec", &["name", "kwargs"], params).ok()?;
+    let job = tiebeam_jobs::find_job(JOB)?;
+    let user = call.caller.as_ref()?.user.clone();
+    let state = engine.applied.state();
+    if !state.can_see_all_jobs(&user) {
+        let text = "without a master only root, exaadm and auditor are answered";
+        return Some(Err(RpcError::new(ErrorCode::NoMaster, text)));
+    }
+    let given = arguments.value_at(1)["params"].as_object().cloned().unwrap_or_default();
+    let given = match check_params(&job.declaration, &given) {
+        Ok(given) => given,
+        Err(error) => return Some(Err(error)),
+    };
+    let applied = state.applied;
+    let as_of = state.wall;
+    engine.auth.audit_job_record_read(
+        &user,
+        &crate::pipeline::submit::format_request_source(call.source),
+        JOB,
+    );
+    let facts = JobExecutionIdentity { nonce: String::new(), live: None };
+    let plan =
+        job_function_runner::run_job_function(engine, job, &user, &given, state, facts, false)
+            .await;
+    let mut result = ResultObject::finished("", plan.outcome, plan.error.as_deref());
+    result.result_output = plan.output.map(Arc::unwrap_or_clone);
+    result.result_warnings = plan.warnings;
+    result.result_warnings.push(format!(
+        "there is no master: node {} answers from its own disk, as of {as_of} (entry {applied})",
+        engine.identity.node_id
+    ));
+    Some(Ok(json!(result)))
+}
