@@ -21,8 +21,9 @@ use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
-/// The longest wait of a single `job_wait` or `job_exec`. A loop of short calls detects a lost
-/// master, which one long call would not.
+/// The longest time that a single `job_wait` or `job_exec` call may block in the daemon. A longer
+/// wait is split into several calls, so that a master that has stopped responding causes a timeout
+/// soon, and not only at the end of the whole wait.
 const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 /// Pause after a long poll that returned much too early, to avoid a busy loop.
 const EARLY_PAUSE: Duration = Duration::from_secs(1);
@@ -243,9 +244,10 @@ impl Client {
             let call = json!([name, kwargs]);
             match self.call_long_poll(method, call, true, wait.unwrap_or_default()).await {
                 Err(error) if is_generated && error.is_expired_request_id() => {
-                    // The generated request id was rejected as expired, because its timestamp came
-                    // from a node whose clock is behind. No job has started, so retry with an id
-                    // that has no timestamp and therefore cannot expire.
+                    // The client stamps the request ids (idempotency keys) that it generates with a
+                    // time that it learned from a node. If that node's clock is behind, the master
+                    // rejects the id as expired and starts no job. Retry with a prefixed id, from
+                    // which the master reads no timestamp and which therefore cannot expire.
                     is_generated = false;
                     key = format!("n-{key}");
                 }
@@ -287,8 +289,8 @@ impl Client {
                 return Ok(done);
             }
             if began.elapsed() < wait / 2 {
-                // A node that is shutting down returns `false` immediately. Pause before polling
-                // the next master.
+                // The long poll returned early, as it does on a node that is shutting down. Pause
+                // before the next poll, to avoid a busy loop.
                 tokio::time::sleep(left(EARLY_PAUSE)).await;
             }
         }

@@ -159,7 +159,8 @@ impl ClientBuilder {
         } else {
             for url in &self.urls {
                 let address = NodeAddress::parse(url)?;
-                // Skip duplicates. The same address may be both configured and cached, for example.
+                // Skip duplicate addresses. For example, the command line passes both the addresses
+                // that the user configured and those that it cached in earlier runs.
                 if !members.contains(&address) {
                     members.push(address);
                 }

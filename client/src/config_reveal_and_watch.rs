@@ -1,4 +1,5 @@
-//! Reads the secrets of the configuration, and waits for a change of a value.
+//! Client methods that read configuration values with their secrets in plain text, and that wait
+//! until a configuration value changes.
 
 use crate::async_client::Client;
 use crate::error::Error;
@@ -42,8 +43,9 @@ impl Client {
         let mut filter = json!({"path": path});
         let mut wait = Duration::ZERO;
         loop {
-            // Fetch the event cursor before reading the value. A change after the read then ends
-            // the next poll, so no change is missed.
+            // Wait for a change event, then read the value. The first round does not wait, and only
+            // fetches the current position in the event stream. Each poll starts from a position
+            // taken before the last read, so no change after that read is missed.
             let call = json!([filter, wait.as_secs()]);
             let events = self.call_long_poll("events", call, true, wait).await?;
             let last = events.as_array().and_then(|events| events.last());

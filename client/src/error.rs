@@ -82,7 +82,7 @@ pub enum Error {
         /// The node that refused.
         address: String,
     },
-    /// HTTP 403: this caller may not talk to this member at all.
+    /// HTTP 403: the node refuses every call from this caller, whatever the method.
     #[error("{address} refuses the call: {reason}")]
     Refused {
         /// The node that refused.

@@ -32,7 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPLICATION_RATE_MIN: u64 = 5 << 20;
 /// The time that the node receiving an upload waits for the other nodes to replicate the file.
 const COPY_WAIT: Duration = Duration::from_secs(60);
-/// The time that a node may take to fetch or verify a file of 16 GiB before it sends it.
+/// The timeout for the response headers of a download. It is long because the node may first have
+/// to verify the file or fetch it from another node, and a file can have 16 GiB.
 const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
 
 /// A request body that reads a file, and counts its bytes.

@@ -40,7 +40,8 @@ pub struct JobDescription {
 }
 
 impl JobDescription {
-    /// Parses the second element of the response `[true, details]`. Missing fields stay empty.
+    /// Parses a job's declaration. The RPC method `job_desc` responds with `[true, details]`, and
+    /// `details` is the list to pass here. Missing fields stay empty.
     pub fn from_details(name: &str, details: &Value) -> JobDescription {
         let details = details.as_array().cloned().unwrap_or_default();
         let at = |index: usize| details.get(index).cloned().unwrap_or_default();

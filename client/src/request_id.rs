@@ -1,4 +1,5 @@
-//! Idempotency keys: UUIDv7 with the cluster's time.
+//! Generates request ids, the idempotency keys of job starts. A request id is a UUIDv7 whose
+//! timestamp follows the cluster's wall clock instead of the local one.
 
 use crate::cluster_clock::ClusterClockOffset;
 

@@ -139,8 +139,8 @@ impl RetryingRpcSender {
     /// Makes one call and returns its `result`.
     pub(crate) async fn call(&self, call: &OutgoingRpcCall<'_>) -> Result<Value, Error> {
         let value = self.send_with_retries(call, request_body(call.method, &call.params)).await?;
-        // Skip discovery after a logout. The token is revoked, so the request would count as a
-        // failed login.
+        // Refresh the list of cluster nodes if that is due, but not after a logout. The logout has
+        // revoked the token, so the cluster would count the refresh request as a failed login.
         if call.login && call.method != "user_logout" && self.roster.claim_discovery_if_due() {
             self.discover_nodes().await;
         }
@@ -223,8 +223,9 @@ impl RetryingRpcSender {
         Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
     }
 
-    /// Fetches the cluster's time, which the first request id needs. A failure is ignored, because
-    /// the call that follows reports it.
+    /// Fetches the cluster's wall-clock time from a node. A request id contains a timestamp by that
+    /// clock, so call this before generating the first id. A failure is ignored, because the RPC
+    /// call that follows reports an unreachable cluster itself.
     pub(crate) async fn sync_clock(&self) {
         for member in self.roster.configured() {
             if self.clock.is_synced() || self.http_get(member, "/health/live").await.is_ok() {
@@ -238,12 +239,13 @@ impl RetryingRpcSender {
         call: &OutgoingRpcCall<'_>,
         body: Vec<u8>,
     ) -> Result<Value, Error> {
-        // The retry time counts from the first failure, because the call may have blocked on the
-        // master for a long time before it.
+        // The time allowed for retries (`retry_for`) counts from the first failure, not from the
+        // start of the call. A call that waits a long time on the master before failing would
+        // otherwise have no time left to retry.
         let mut failing_since: Option<Instant> = None;
         let mut pause = PAUSE_MIN;
-        // The last error that leaves it unknown whether the job was started. Later failed attempts
-        // do not prove that the job was not started.
+        // The error of the last attempt that may have started the job. It is kept because the
+        // failure of a later attempt does not prove that the job never started.
         let mut in_doubt = None;
         let mut waiting = self.timeouts.on_waiting;
         loop {
@@ -421,10 +423,10 @@ fn retry_on_next_node(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
-/// Whether this error proves that no attempt of the call started the job. Some errors prove
-/// nothing, because an earlier attempt may have started the job: an expired login, a missing right
-/// (which the job itself may have revoked), a busy master, an internal error, or an expired request
-/// id.
+/// Whether this error, returned for a retry, proves that earlier attempts did not start the job
+/// either. The following errors do not, because the cluster can return them even though an earlier
+/// attempt succeeded: an expired login, a missing right (which the job itself may have revoked), a
+/// busy master, an internal error, and an expired request id.
 fn proves_job_never_started(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
     let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];

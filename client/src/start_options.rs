@@ -1,4 +1,5 @@
-//! The options for starting a job: the keys of `kwargs` other than `params`.
+//! The options for starting a job, such as a reason, a deadline or a dry run. They are sent next to
+//! the job's parameters in the `kwargs` object of `job_start` and `job_exec`.
 
 use serde_json::{Map, Value, json};
 use std::time::Duration;

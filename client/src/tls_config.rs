@@ -81,8 +81,9 @@ impl PinnedCaServerVerifier {
         Ok(PinnedCaServerVerifier { verifier, certificates })
     }
 
-    /// Whether the certificate was rejected only for being a CA certificate, and is itself in the
-    /// CA file. The inner verifier has already checked its validity period at that point.
+    /// Whether rustls's standard verifier rejected the server's certificate only for being a CA
+    /// certificate, and that certificate is itself in the CA file. An expired certificate does not
+    /// qualify, because the verifier checks the validity period before it reports this error.
     fn is_pinned_ca_certificate(
         &self,
         certificate: &CertificateDer<'_>,

@@ -76,8 +76,9 @@ pub struct FolderReport {
     pub to: u64,
     /// The hash of the last record, in text form.
     pub head: String,
-    /// The index of the first record in the second hash chain (`proof.jsonl`), from which every
-    /// link is recomputed. It is 0 if there is no second chain.
+    /// The index of the first record in `proof.jsonl`, or 0 if there is no such file. That file
+    /// holds a second hash chain, which can be recomputed even for records whose job files are
+    /// gone.
     pub computed_from: u64,
     /// The last hash of the second hash chain (`proof.jsonl`), in text form. Empty if there is no
     /// second chain.
@@ -98,8 +99,8 @@ struct HashVerifiedJobYamlFile {
     matched: bool,
     /// The record's digest, or `None` if the whole record was erased.
     digest: Option<Hash>,
-    /// Two flags: whether the record must have a line in the second hash chain (`proof.jsonl`), and
-    /// whether that line was found.
+    /// Two flags: whether `proof.jsonl` (the hash chain over record digests) must have a line for
+    /// this record, and whether that line was found.
     proven: (bool, bool),
 }
 
@@ -261,8 +262,10 @@ impl JobFileFolderVerifier {
             hashes: (hash(&link.previous), hash(&link.this)),
             matched: false,
             digest: (!proof::is_tombstone(&parsed.record)).then(|| proof::digest(&form)),
-            // Expect a line in `proof.jsonl` if the record was erased or has the `log` field. Every
-            // daemon version that writes `log` also writes `proof.jsonl`, the second hash chain.
+            // Decide whether `proof.jsonl` (the hash chain over record digests) must list this
+            // record. Records from old daemon versions are exempt, because those versions did not
+            // write that file. A record is required there if it was erased or has the field `log`.
+            // Only versions that write `proof.jsonl` set that field.
             proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
         if let Some(other) = self.files.insert(link.index, file) {
@@ -322,8 +325,8 @@ impl JobFileFolderVerifier {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.add_problem(None, path, number, "it is no line of the second chain");
             };
-            // A running node writes `proof.jsonl` before `chain.jsonl`. Skip lines beyond the end
-            // of `chain.jsonl`, so that the chain head covers only records that exist.
+            // Skip records that `chain.jsonl` does not list yet. A running node appends each record
+            // to `proof.jsonl` first, so that file can be ahead.
             if index > self.report.to {
                 return;
             }

@@ -192,7 +192,7 @@ fn main() -> ExitCode {
 
 /// Re-executes the daemon once with `MIMALLOC_PURGE_DELAY=0`, which makes mimalloc return freed
 /// memory to the OS at once. The exec is needed because mimalloc reads the variable only at process
-/// start. The setting saves memory on an idle node and does not slow a loaded node.
+/// start. The setting saves memory on an idle node.
 fn reexec_with_zero_purge_delay() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";

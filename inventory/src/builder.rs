@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
-/// Reserved label names. The `device_trust` job reads these properties from a device's BMC, and
-/// device selectors refer to them by the same names.
+/// Names that a label may not have. They are the names of properties that the `device_trust` job
+/// reads from a device's BMC. Device selectors use the same syntax for these properties and for
+/// labels, so such a label would be ambiguous.
 const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
 /// Maximum number of names and fields that a file may mention, including repeats. This bounds the
 /// parsing time.

@@ -95,8 +95,9 @@ fn detect_yaml_or_clustershell(text: &str, lines: &[&str]) -> Option<DetectedInv
         Ok(Some(Node { content: Content::Map(_), .. })) => {
             Some(DetectedInventoryFormat::Likely(InventoryFormat::Yaml))
         }
-        // The text is not a valid YAML map. Assume YAML only if the text has no CSV header, because
-        // the colon may belong to a table's title row.
+        // The first line looks like YAML, but the text is not a valid YAML map. Treat it as YAML
+        // only if it has no CSV header. A CSV file may begin with a title row such as `Inventory:
+        // rack 1`, which also looks like YAML.
         _ => CsvHeader::find(text)
             .is_none()
             .then_some(DetectedInventoryFormat::Likely(InventoryFormat::Yaml)),

@@ -102,8 +102,9 @@ fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
         let start = std::mem::replace(end, *end + run.len());
         Some((&name[..start], &name[start..*end], &name[*end..]))
     });
-    // Yield nothing for a name that contains `[`, because the brackets of an IPv6 address would be
-    // mistaken for a range.
+    // Yield nothing for a name that already contains `[`, such as a bracketed IPv6 address, so that
+    // the name is never compressed into a range. Its own brackets could not be told from those of
+    // the range.
     cut.filter(move |(_, digits, _)| parse_number(digits).is_some() && !name.contains('['))
 }
 

@@ -99,7 +99,8 @@ impl DeviceLineNumbers {
     pub fn prefix_with_device_line(&self, message: &str) -> String {
         let numbered = message.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
         let bare = numbered.map_or(message, |(_, rest)| rest);
-        // The device's name may follow a field name in backticks.
+        // Skip words in backticks to find the device's name, because an error message may start
+        // with a quoted field name.
         let mut words = bare.split([':', ' ']).filter(|w| !w.is_empty() && !w.starts_with('`'));
         match words.next().and_then(|name| self.0.get(name)) {
             Some(line) => format!("line {line}: {bare}"),

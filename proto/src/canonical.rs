@@ -1,13 +1,15 @@
 //! Canonical JSON, which encodes a value as the same bytes on every node and in every version.
 //!
 //! This module defines the encoding that is hashed (RFC 8785) and the hex form of hashes. The
-//! chain, the State hash and plan tokens use it, partly during apply. It must therefore allocate no
-//! more than its output, and never depend on a map's insertion order. It recurses as deep as the
-//! value, and this crate's parsers limit that depth.
+//! encoding is used for the history's hash chain, the hash of the replicated state, and the tokens
+//! that identify dry-run plans. Some of these are computed while raft entries are applied. The
+//! encoder must therefore allocate no more than its output, and never depend on a map's insertion
+//! order. It recurses as deep as the value, and this crate's parsers limit that depth.
 //!
-//! One deviation from RFC 8785, on purpose: integers are written with all their digits. The RFC
-//! sends every number through an IEEE double, which would make revisions and byte counts above
-//! 2^53 collide. Floats follow the RFC: ECMAScript's shortest form, so `1.0` is written `1`.
+//! The encoding deliberately deviates from RFC 8785 in one point: integers are written with all
+//! their digits. The RFC converts every number to an IEEE double, which would make revisions and
+//! byte counts above 2^53 collide. Floats follow the RFC and use ECMAScript's shortest form, so
+//! `1.0` is written `1`.
 
 use serde::Serialize;
 use serde_json::{Map, Number, Value};
@@ -33,9 +35,9 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(2048);
     let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalJsonFormatter);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
-    // Fall back to the general encoder if the output has a character above U+FFFF. User-defined
-    // keys are sorted by code point, but RFC 8785 requires UTF-16 order, and the two orders differ
-    // for such characters.
+    // Encode the value again with `to_vec` if the output has a character above U+FFFF. `serde_json`
+    // has written the keys of maps in code point order, but RFC 8785 requires UTF-16 order, and the
+    // two orders differ for such characters.
     if !out.is_ascii() && out.iter().any(|byte| *byte >= 0xf0) {
         return to_vec(&serde_json::to_value(value).expect("it was just written"));
     }
@@ -98,8 +100,9 @@ fn write_array(items: &[Value], out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-/// Writes an object with its keys in UTF-16 order. A sorted copy is rarely needed, because
-/// `serde_json` sorts by code point, which differs only above U+FFFF.
+/// Writes an object with its keys in UTF-16 order. `serde_json` already keeps the keys sorted by
+/// code point, and the two orders differ only for characters above U+FFFF. The keys therefore
+/// rarely need to be sorted again.
 fn write_object(members: &Map<String, Value>, out: &mut Vec<u8>) {
     let sorted = members.keys().is_sorted_by(|a, b| compare_utf16(a, b).is_lt());
     if sorted {

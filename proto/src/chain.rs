@@ -2,8 +2,8 @@
 //!
 //! `this = SHA-256("tiebeam record 1\0" ‖ previous ‖ canonical)`, with `previous` as 32 raw bytes
 //! and `canonical` as RFC 8785 JSON of the record without its link. The first record's `previous`
-//! is [`GENESIS`]. This module does no I/O. Apply uses it to create links, and the history and
-//! offline verification use it to check them.
+//! is [`GENESIS`]. This module does no I/O. The state machine uses it to create links when it
+//! applies raft entries. The history store and offline verification use it to check them.
 
 use crate::record::ChainLink;
 use serde::{Deserialize, Serialize};

@@ -178,8 +178,9 @@ fn chain_link_json(link: &ChainLink) -> Value {
     serde_json::json!({"index": link.index, "previous": link.previous, "this": link.this})
 }
 
-/// Parses a job file. Duplicate keys, tags and non-string keys are rejected, because they could
-/// show a reader something other than the hashed record.
+/// Parses a job file. Duplicate keys, YAML tags and non-string keys are rejected. With them, a
+/// forged file could show one value to a person who reads it, while the hash is verified over
+/// another value.
 ///
 /// # Errors
 /// [`JobFileError`] if the input is not a valid job file.

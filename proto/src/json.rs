@@ -5,8 +5,8 @@
 //! input that it accepts. Its errors give an offset and never echo the input.
 //!
 //! An integer beyond 64 bits is rejected, because it would become a float and lose digits. Of
-//! duplicate keys the last one wins, as in every JSON parser that ConfD's clients were written
-//! against. A leading byte order mark is skipped (RFC 8259, section 8.1).
+//! duplicate keys the last one wins. Clients written for ConfD, whose API Tiebeam implements,
+//! expect this from a JSON parser. A leading byte order mark is skipped (RFC 8259, section 8.1).
 
 use crate::limits::VALUES_MAX;
 use crate::{ErrorCode, RpcError};

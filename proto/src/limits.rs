@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Maximum size of a request body in bytes. It easily fits a configuration value of 64 KiB or a
 /// certificate chain.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum nesting depth of JSON containers or XML values. ConfD's clients send at most 5 levels.
+/// Maximum nesting depth of JSON containers or XML values. Clients written for ConfD, whose API
+/// Tiebeam implements, send at most 5 levels.
 pub const NESTING_MAX: usize = 64;
 /// Maximum number of values in one JSON body, where an object counts as 4 values. A parsed value
 /// takes 32 bytes of memory and an object 600. Without this limit, a body of 1 MiB of tiny objects
@@ -61,8 +62,9 @@ pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 4 << 20, 32);
 /// Maximum length in bytes of the reason that is given for a device hold (reservation). The limit
 /// is small because the reason is stored once for each held device.
 pub const HOLD_WHY_BYTES_MAX: usize = 200;
-/// Bytes by which device holds (reservations), cluster members and logins may exceed the
-/// configuration's size limit. This suffices for a hold on every device.
+/// Bytes by which the configuration may exceed its size limit for essential changes, such as
+/// reserving (holding) a device, adding a cluster member or disabling a login. These changes then
+/// still work when the configuration is full. The amount suffices for a hold on every device.
 pub const CONFIG_RESERVE_BYTES: usize = 4 << 20;
 /// Maximum length in bytes of the path of any value in a new config change. The limit bounds the
 /// size of a diff, which repeats the full path for each value.
@@ -76,8 +78,9 @@ pub const OPEN_CALLS_BYTES_MAX: (usize, usize) = (64 << 20, 256 << 20);
 /// Maximum estimated memory size of the parameters of jobs that wait for their start time or their
 /// locks, per user and for all users.
 pub const WAITING_JOBS_BYTES_MAX: (usize, usize) = (32 << 20, 128 << 20);
-/// Maximum estimated size of the large parameters that an ordinary user's read jobs may add to the
-/// history per hour. At this rate, a week fills half of the history's default size.
+/// Maximum estimated bytes of large job parameters that an ordinary user's read-only jobs may add
+/// to the history per hour. A user who sustains this rate for a week fills half of the history's
+/// default size limit.
 pub const READ_PARAMETERS_BYTES_PER_HOUR: usize = 64 << 20;
 /// Maximum total bytes of the device selectors in all valid permits (rights to run device actions).
 pub const PERMITS_BYTES_MAX: usize = 8 << 20;
@@ -86,7 +89,8 @@ pub const RECORDS_READ_MAX: usize = 200_000;
 /// Maximum number of config changes that one query about a config path scans.
 pub const CHANGES_SCANNED_MAX: usize = 2_000_000;
 
-/// The oldest probe result that `device_status` reuses, in seconds.
+/// The maximum age, in seconds, of a cached device status that `device_status` may return instead
+/// of querying the device again.
 pub const PROBE_MAX_AGE_S_MAX: i64 = 3600;
 /// The longest timeout of `device_status` in seconds. Clients wait only a minute for a response.
 pub const PROBE_TIMEOUT_S_MAX: i64 = 55;

@@ -6,7 +6,8 @@
 
 /// The text of a PEM file with every `-----BEGIN` at the start of a line.
 pub fn text(bytes: &[u8]) -> String {
-    // Lossy decoding is safe, because only the data between the BEGIN and END lines matters.
+    // Fall back to lossy decoding if the file is neither UTF-8 nor UTF-16. That cannot damage a
+    // valid certificate or key, because the data between the BEGIN and END lines is ASCII.
     let text = crate::yaml::decode(bytes);
     let text = text.unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")

@@ -16,20 +16,22 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
-/// Domain separator for the links of the second chain.
+/// The domain separator that is hashed into each link of the chain over record digests.
 const DOMAIN: &[u8] = b"tiebeam record 2\0";
 
-/// The fields of a salted command or result that can be erased from a record without breaking the
-/// second hash chain.
+/// The fields of a job's command or result that hold output and can be erased later. If the command
+/// or result has a `salt` field, the record's digest covers only a hash of these fields. Replacing
+/// them by that hash therefore leaves the digest, and the hash chain over digests, unchanged.
 const ERASABLE: [&str; 6] =
     ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
 /// The keys of a record, besides the list `commands`, whose values have erasable fields.
 const ERASABLE_SECTIONS: [&str; 2] = ["command", "result"];
 
-/// The key of the digest that replaces the erasable fields.
+/// The JSON key under which a command or result stores the hash of its erased output fields.
 const SEAL: &str = "erasable";
 
-/// The digest of a record: SHA-256 of its hashed form. `canonical` is the record's RFC 8785 JSON.
+/// The digest of a record: the SHA-256 of its JSON, after each erasable command output has been
+/// replaced by its hash. `canonical` is the record's RFC 8785 JSON.
 pub fn digest(canonical: &[u8]) -> Hash {
     let form = if may_contain_salt(canonical) { encode_for_hashing(canonical) } else { None };
     Sha256::digest(form.as_deref().unwrap_or(canonical)).into()
@@ -57,7 +59,8 @@ fn encode_for_hashing(canonical: &[u8]) -> Option<Vec<u8>> {
     Some(canonical::to_vec(&record))
 }
 
-/// Whether this is the tombstone that a fully erased record leaves in its file.
+/// Whether `record` is the placeholder that remains in a job file after the whole record was
+/// erased. It has only the keys `erased_by` and `job`.
 pub fn is_tombstone(record: &Value) -> bool {
     record.as_object().is_some_and(|members| members.keys().eq(["erased_by", "job"]))
 }
@@ -95,7 +98,8 @@ pub fn link(previous: &Hash, digest: &Hash) -> Hash {
     hash.finalize().into()
 }
 
-/// The name of the file that holds a day's lines of the second chain, next to its job files.
+/// The name of the file that holds one day's part of the hash chain over record digests, with one
+/// line per record. It lies next to that day's job files.
 pub const LINES_NAME: &str = "proof.jsonl";
 
 /// One line of a day's [`LINES_NAME`].

@@ -133,7 +133,7 @@ pub struct CommandRecord {
     /// End, by the node's clock.
     #[serde(default)]
     pub ended: Option<Time>,
-    /// The evidence for an `indeterminate` or `refused` result.
+    /// An explanation of why the command's result is `indeterminate` (unknown) or `refused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<String>,
     /// The nodes that stored the full output as a blob when the command ended. Empty if the record
@@ -202,8 +202,10 @@ pub struct ResultRecord {
     /// Warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub result_warnings: Vec<String>,
-    /// The salt for hashing this result, copied from one of the job's commands. The result may
-    /// quote command output, so it is salted like that output and can be erased together with it.
+    /// The random salt with which this result is hashed separately from the rest of the record, so
+    /// that it can be erased without changing the record's digest. The result may quote command
+    /// output, and must then be erased together with that output. The salt is copied from one of
+    /// the job's commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
 }

@@ -14,7 +14,8 @@ pub enum TemplateRolloutStep {
     /// Like `Prepare`, but the report also contains the diff between the installed and the rendered
     /// files.
     Diff,
-    /// Writes the files, and runs the commands. A failure restores the old files.
+    /// Writes the rendered files, and runs the template's commands, such as its reload command. A
+    /// failure restores the old files.
     Install,
     /// Brings back the files that this job's installation has replaced.
     Restore,
@@ -43,9 +44,10 @@ pub struct TemplateRolloutStepResult {
 pub const HEADING_PREFIX: &str = "-- ";
 
 impl TemplateRolloutStepResult {
-    /// Returns the start of the failed command's output, as one line. `error` names the command,
-    /// and the output is taken from the step's `log`. The report does not carry the output itself,
-    /// because secrets are redacted only in the log.
+    /// Returns the start of the failed command's output, as one line. The command's name is taken
+    /// from `self.error`, and its output from `log`, the log of the rollout step. This report does
+    /// not store the output itself, because output may contain secrets, and these are redacted only
+    /// in the log.
     pub fn output_of_failed_command(&self, log: &str) -> Option<String> {
         let (command, _) = self.error.as_ref()?.strip_prefix('`')?.split_once('`')?;
         let (_, rest) = log.split_once(&format!("{HEADING_PREFIX}{command}\n"))?;

@@ -54,8 +54,8 @@ pub enum Content {
     /// Null, a boolean, a number or a string.
     Scalar {
         /// The resolved value, or the reason why it cannot be represented, such as an integer
-        /// beyond 64 bits. A job parameter of type string uses `text` instead, so it accepts such a
-        /// scalar.
+        /// beyond 64 bits. The error is deferred, because a caller that expects a string can still
+        /// use the scalar's spelling in `text`.
         value: Result<Value, String>,
         /// The original spelling without quotes, such as `8.10` for the number 8.1.
         text: String,
@@ -185,7 +185,8 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
         let content = Content::Scalar { value, text: text.to_owned() };
         Node { place: Place { line: 1, column: 1 }, content }
     };
-    // On the command line, `{<` introduces a file name, so the value is not YAML.
+    // Do not parse a value that starts with `{<` as a YAML map. On the command line, `{< FILE}` is
+    // a placeholder for the content of a file.
     if text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<") {
         return Ok(read(text)?.unwrap_or_else(|| scalar(Ok(Value::Null))));
     }

@@ -1,9 +1,10 @@
 //! Permits, which authorize specific jobs on specific devices or paths of the configuration.
 //!
-//! When a call is admitted, the permits that authorize it are stored in the call's
-//! [`PermitsCoveringJob`]. The actions and devices of a permit never change. When the log
-//! entry is applied, the state machine checks that one of those permits is still valid and counts
-//! one use of it, so two masters cannot both spend the same remaining use.
+//! The master finds the permits that authorize a call before it proposes the call, and stores them
+//! in the call's [`PermitsCoveringJob`]. The actions and devices of a permit never change, but a
+//! permit can expire or run out of uses. The state machine therefore checks that one of those
+//! permits is still valid when it applies the log entry, and counts one use of it. Two masters thus
+//! cannot both spend a permit's last use.
 
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::device_action::PermitsCoveringJob;
@@ -33,8 +34,9 @@ pub struct Permit {
     pub reveal: bool,
     /// The user who issued the permit.
     pub by: String,
-    /// The permit's expiry, in microseconds of cluster time. In a job result that is not applied
-    /// yet, this field holds the permit's lifetime in microseconds instead.
+    /// The permit's expiry in microseconds of cluster time, the monotonic clock that the raft log
+    /// carries. While the permit is only proposed, this field holds its lifetime instead. The state
+    /// machine converts the lifetime to an expiry when it stores the permit.
     pub expires_us: Option<u64>,
     /// The expiry time by the wall clock.
     pub until: Option<Time>,

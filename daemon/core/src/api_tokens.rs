@@ -28,8 +28,9 @@ pub struct ApiToken {
     /// The hex SHA-256 of the secret part.
     pub hash: String,
     pub created: Time,
-    /// The expiry, in microseconds of cluster time. In a job's proposed write, which is not applied
-    /// yet, this field holds the token's lifetime instead.
+    /// The token's expiry in microseconds of cluster time, the monotonic clock that the raft log
+    /// carries. While the token is only proposed, this field holds its lifetime instead. The state
+    /// machine converts the lifetime to an expiry when it stores the token.
     pub expires_us: Option<u64>,
     /// The expiry by the wall clock.
     pub until: Option<Time>,

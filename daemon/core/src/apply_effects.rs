@@ -1,5 +1,7 @@
-//! The side effects that apply asks the daemon to perform. Losing an effect in a crash is harmless,
-//! because due work is derived from State and replay archives records again.
+//! The side effects that the state machine asks the daemon to perform after a log entry is applied.
+//!
+//! Losing an effect in a crash is harmless. After a restart, the daemon finds pending work in the
+//! replicated state, and replaying the raft log writes the history records again.
 
 use serde::Serialize;
 use serde_json::{Value, json};

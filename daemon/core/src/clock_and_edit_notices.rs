@@ -15,8 +15,9 @@ pub enum NodeClockOrConfigEditNotice {
         node: u32,
         /// The clock's offset in seconds; `None` if the clock agrees again.
         off_s: Option<i64>,
-        /// Whether the node's clock agrees with the cluster even without an offset that an
-        /// administrator accepted with `clock_accept`. If so, that accepted offset is cleared.
+        /// Whether the node's wall clock itself agrees with the cluster, without any correction. An
+        /// administrator may have declared an offset of this clock correct with the job
+        /// `clock_accept`. If this flag is set, that offset is obsolete and is cleared.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         right: bool,
     },

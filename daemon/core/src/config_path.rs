@@ -1,8 +1,8 @@
 //! Paths in the configuration: RFC 6901 pointers without the first slash.
 //!
-//! `users/alice` is the child `alice` of the section `users`; a slash inside a name is written
-//! `~1`, a tilde `~0`. The empty path is the whole tree. Paths name locks as well, where `*`
-//! stands for everything.
+//! `users/alice` is the child `alice` of the section `users`. A slash inside a name is written
+//! `~1`, and a tilde `~0`. The empty path is the whole tree. The locks that jobs take are named by
+//! such paths too, and the lock `*` covers everything.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

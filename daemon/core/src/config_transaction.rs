@@ -16,7 +16,8 @@ use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Change;
 
-/// A transaction on the configuration, from which a job's plan is built.
+/// A job's transaction on the configuration. Its reads and writes become the job result that the
+/// master proposes to raft.
 #[derive(Clone, Debug)]
 pub struct ConfigTransaction {
     base: Arc<State>,
@@ -75,8 +76,8 @@ impl ConfigTransaction {
         self.reads.entry(path.as_str().to_owned()).or_insert(revision);
     }
 
-    /// Returns the value at `path`, with secrets replaced by their hashes (commitments), and
-    /// records the read.
+    /// Returns the value at `path`, with each secret replaced by its digest. The read is recorded
+    /// for conflict detection.
     pub fn get(&mut self, path: &ConfigPath) -> Option<Value> {
         self.record_read(path);
         self.config.redacted_value(path)
@@ -175,12 +176,13 @@ impl ConfigTransaction {
         }
     }
 
-    /// Converts the transaction into the plan of a successful job.
+    /// Converts the transaction into the result of a successful job, which the master then proposes
+    /// with its writes.
     pub fn into_ok_plan(self, output: Option<Value>) -> JobFunctionResult {
         self.into_plan(Outcome::Ok, None, output)
     }
 
-    /// Converts the transaction into the plan of an unsuccessful job, and discards the writes.
+    /// Converts the transaction into the result of an unsuccessful job, and discards the writes.
     pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobFunctionResult {
         self.into_plan(outcome, Some(error), None)
     }

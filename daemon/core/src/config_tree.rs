@@ -7,6 +7,9 @@
 //! change at or below it. Conflict detection compares a job's reads with these revisions. A node's
 //! hash covers only its content, so a rollback restores the earlier hash.
 //!
+//! A map's hash is computed when it is first asked for. A change needs none, and most revisions are
+//! replaced before anything publishes them.
+//!
 //! A map with more than [`NARROW_MAX`] children hashes them in 256 buckets by name, so that one
 //! change in a wide map re-hashes one bucket and not every child.
 

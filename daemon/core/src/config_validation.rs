@@ -248,8 +248,9 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Config
     Ok(())
 }
 
-/// Checks that a schema is valid JSON Schema, both as given and with each subschema that is marked
-/// as secret replaced by `true`.
+/// Checks that a schema is valid JSON Schema. It also checks the variant that stored values are
+/// validated against. In that variant, each subschema that is marked as secret is replaced by
+/// `true`, which accepts any value, because secrets are stored encrypted.
 pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked

@@ -41,16 +41,17 @@ impl State {
         ClusterAndWallTime { clock_us: self.clock_us, wall: self.wall }
     }
 
-    /// The wall-clock expiry time of a token, permit or secret that the last applied entry issued.
-    /// Returns `None` while the wall clock is not trusted.
+    /// The wall-clock expiry time of a token, permit or secret that the last applied log entry
+    /// issued. Returns `None` while any node's clock is suspected to be wrong.
     pub(crate) fn wall_clock_expiry(&self, lasts_us: u64) -> Option<Time> {
         let until = Time(self.wall.0.saturating_add_unsigned(lasts_us));
         self.trusts_wall_clock().then_some(until)
     }
 
-    /// Whether the state machine may use the wall clock for expiry checks. It may not while any
-    /// node's clock is suspected to be wrong. Wall-clock expiry is then checked only at call
-    /// admission, which compares the voters' clocks first.
+    /// Whether the raft state machine may use the wall-clock time of a log entry for expiry checks.
+    /// It may not while any node's clock is suspected to be wrong. In that case, wall-clock expiry
+    /// is checked only outside the state machine, when the master accepts a job call. The master
+    /// can compare the voters' clocks at that point.
     fn trusts_wall_clock(&self) -> bool {
         let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
         self.feature_level >= feature_level::ACCOUNTS && !is_suspect

@@ -28,12 +28,14 @@ pub struct WalPosition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FailoverElectionQuorum {
-    /// The election needs the WAL position of the most recent primary (`last`), or those of all
-    /// standbys in a non-empty `quorum`.
+    /// The election needs the WAL position of the most recent primary. If that is unavailable, it
+    /// needs the positions of all standbys that together have every acknowledged commit (the set
+    /// `quorum`). If that set is empty, the election must wait for the most recent primary.
     #[default]
     Usual,
-    /// The election needs the WAL positions of all instances. This is used if the replicated state
-    /// may be older than the instances' data.
+    /// The election needs the WAL positions of all instances. This is used if the cluster's
+    /// replicated state may be outdated, as after a restore, and so cannot tell which instance has
+    /// the newest data.
     All,
     /// The election uses whichever WAL positions are reported in time. Acknowledged commits may be
     /// lost.
@@ -79,8 +81,9 @@ pub struct DatabaseFailoverState {
     /// Whether the primary may accept writes. It is set once the synchronous standbys of this epoch
     /// are confirmed to have every commit.
     pub writable: bool,
-    /// The generation of the database's data. It rises at each reset and each forced election, to
-    /// the raft log index of that event or higher. Data of an older generation is obsolete.
+    /// A number that changes whenever the database's contents are replaced, by a reset or by a
+    /// forced election that may lose commits. It then rises to the raft log index of that event, or
+    /// higher. A data directory with a lower number is obsolete.
     pub base: u64,
     /// The job that last created an empty data directory.
     pub seed: String,
@@ -107,9 +110,10 @@ pub enum DatabaseFailoverStep {
     /// Begins the election of a primary. The new epoch is greater than both the current epoch and
     /// the field `above`.
     Elect { prefer: Option<u32>, needs: FailoverElectionQuorum, above: u32, why: String },
-    /// Ends the election, and chooses the primary from the WAL positions that the nodes reported.
-    /// If a forced election starts a new generation of the database's data, its number (`base`) is
-    /// greater than `highest_base`, the highest that an instance reported.
+    /// Ends the election, and chooses the primary from the WAL positions that the nodes reported. A
+    /// forced election, which may lose commits, gives the winner's data a new generation number
+    /// (`base`) to mark all other copies as obsolete. That number exceeds `highest_base`, the
+    /// highest one that an instance reported.
     Elected { reports: BTreeMap<u32, WalPosition>, highest_base: u64 },
     /// Replaces the set of synchronous standbys, if that set still has the version `generation`.
     Synchronous { generation: u64, set: BTreeSet<u32> },
@@ -126,19 +130,21 @@ pub enum DatabaseFailoverStep {
     Deleted,
 }
 
-/// The log entry for one step of one database.
+/// The raft log entry that makes one change to the failover state of one database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseFailoverStepProposal {
     pub name: String,
     /// Distinguishes the database from earlier ones of the same name.
     pub id: String,
-    /// The epoch in which the step was decided. Apply refuses the step in any other epoch.
+    /// The database's election number (epoch) at the time when the master decided on this step. The
+    /// raft state machine refuses the step if the epoch has changed since.
     pub epoch: u32,
     pub step: DatabaseFailoverStep,
 }
 
 impl DatabaseFailoverState {
-    /// The state of a new database, whose only instance has won the first epoch.
+    /// The failover state of a new database. Its only instance is the primary, as if it had won the
+    /// first election.
     pub fn for_new_database(
         node: u32,
         timeline: u32,
@@ -219,15 +225,18 @@ impl DatabaseFailoverState {
                 self.why.clone_from(why);
             }
             DatabaseFailoverStep::Elected { reports, highest_base } if is_electing => {
-                // The log index alone cannot identify a new generation of the database's data
-                // (`base`), because indexes repeat if the same cluster backup is restored twice. So
-                // also stay above the highest `base` that an instance reported.
+                // Compute the data generation number (`base`) for the winner, in case this election
+                // is forced and may lose commits. Data directories with a lower number count as
+                // obsolete, so the new number must be the highest. The raft log index alone does
+                // not ensure that, because indexes repeat if the same cluster backup is restored
+                // twice.
                 let new_base = index.max(highest_base.saturating_add(1));
                 return self.elect_primary(reports, new_base);
             }
             DatabaseFailoverStep::Synchronous { generation, set } if is_current(generation) => {
-                // The old members stay in `quorum` until the new set is confirmed, because they may
-                // have commits that the new members lack.
+                // `quorum` lists the standbys that together have every acknowledged commit. The
+                // former synchronous standbys stay in it until the new ones are confirmed to have
+                // caught up, because they may have commits that the new ones lack.
                 if set.is_empty() {
                     self.quorum.clear();
                 } else if !self.quorum.is_empty() {

@@ -25,14 +25,15 @@ pub struct JobStartWindow {
     /// Whether the job waits for a busy device. An ordinary device action would be declined
     /// instead.
     pub is_patient: bool,
-    /// The config revision of the user's entry at submission. Any change that invalidates the
-    /// user's tokens also ends the deferred job.
+    /// The revision of the user's configuration entry when the job was submitted. A later change to
+    /// that entry invalidates the user's login tokens, and also ends this deferred job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_revision: Option<u64>,
 }
 
-/// The master's proposal to queue a deferred job that is due. The master decides this because apply
-/// must not read the wall clock.
+/// The master's proposal to queue a deferred job whose start time has come. The master compares
+/// that time with its wall clock. The raft state machine cannot do so itself, because it must be
+/// deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnqueueDeferredJobProposal {
     /// The job's sequence number.

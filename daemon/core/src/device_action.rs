@@ -13,10 +13,12 @@ use tiebeam_proto::time::Time;
 pub const PAST_ACTS_MAX: usize = 8;
 /// A day of cluster time.
 pub const DAY_US: u64 = 86_400_000_000;
-/// Margin between a device request's deadline and its expiry. It allows for node clocks that run at
-/// different speeds.
+/// The time between the deadline for sending a device request and the moment at which the cluster
+/// stops waiting for the request's result. The margin allows for node clocks that run at different
+/// speeds.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
-/// A device action may still take a cluster node down for this long after its job has ended.
+/// The period after a device action's job has ended during which the action may still take effect.
+/// If the device is also a cluster node, that node counts as at risk of an outage for this long.
 const RISK_WINDOW_US: u64 = 900_000_000;
 /// The result of an expired device request. Its effect is unknown, but nothing further is sent to
 /// the device.
@@ -32,8 +34,9 @@ pub struct PermitsCoveringJob {
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
     /// actions to its child jobs.
     pub aim: Option<ActionOnDevice>,
-    /// The id of the permit that an earlier sibling job already used for this device. If it is set,
-    /// this job does not consume another use.
+    /// The id of the permit (a grant of device actions with a limited number of uses) that an
+    /// earlier child job of the same parent already used for this device. If it is set, this job
+    /// does not consume another use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
 }
@@ -48,7 +51,7 @@ pub struct ActionOnDevice {
     /// Whether the action restarts the device, and so counts towards its daily restart limit
     /// (`per_day`).
     pub restarts: bool,
-    /// The cluster node that the device action may take down.
+    /// The cluster node that runs on the device, if the action may take it down.
     pub member: Option<u32>,
 }
 
@@ -56,8 +59,8 @@ pub struct ActionOnDevice {
 pub struct DeviceCommandExecutionFlags {
     /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
     pub expires: bool,
-    /// The command is sent to the device itself. The job's first such command consumes a use of a
-    /// permit.
+    /// Whether the command is sent to the device itself. A job's first such command consumes one of
+    /// the limited uses of the permit that authorized the job.
     pub counts: bool,
     /// The command undoes an earlier step of the job, so it runs even if the job is being stopped.
     pub restores: bool,
@@ -87,7 +90,8 @@ pub struct PastDeviceAction {
 }
 
 impl PastDeviceAction {
-    /// The cluster node that this device action may still take down.
+    /// The cluster node that runs on the device, if this action may still take it down. That is the
+    /// case if the action ended recently without success, because it may take effect late.
     pub fn node_at_risk_of_outage(&self, clock_us: u64) -> Option<u32> {
         let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
         self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
@@ -124,7 +128,7 @@ impl Job {
         self.commands.iter().any(|command| command.terms.counts)
     }
 
-    /// This job's key among the child jobs of `parent`, if it is one of them.
+    /// The key by which `parent` identifies this child job, or `None` if this job is not its child.
     pub fn child_key_under_parent(&self, parent: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
     }

@@ -11,12 +11,13 @@ use crate::config_validation::ConfigViolation;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 
-/// From this feature level on, a job whose outcome is unknown keeps its lock on a service only for
-/// the nodes with an unknown command result. Also, a command may leave background processes running
-/// after it exits.
+/// From this feature level on, a job that ends with an unknown outcome keeps a system service
+/// locked only on the nodes where its command's result is unknown, instead of on all nodes. Also, a
+/// command may leave background processes running after it exits.
 pub const PER_NODE: u32 = 2;
-/// From this feature level on, the history has a second hash chain over record digests, and stores
-/// events as records.
+/// From this feature level on, the job history also stores events as records. It also gets an
+/// additional hash chain, which links the digests of the records and so stays verifiable after
+/// records are pruned.
 pub const RECORDED: u32 = 3;
 /// From this feature level on, the configuration has sections for devices.
 pub const DEVICES: u32 = 4;

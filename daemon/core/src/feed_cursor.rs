@@ -18,9 +18,9 @@ pub struct AdvanceFeedCursorProposal {
 }
 
 impl State {
-    /// The index of the last record that a notification feed has delivered. This is the higher of
-    /// the stored cursor and the feed's `after` setting, because the stored cursor may be left over
-    /// from an earlier feed of the same name.
+    /// The history index after which a notification feed continues to deliver records. It is the
+    /// higher of the feed's stored cursor and its configured starting point (`after`). The stored
+    /// cursor can be the lower one if it is left over from a deleted feed of the same name.
     pub fn feed_cursor(&self, feed: &str) -> u64 {
         let after = self
             .config

@@ -1,8 +1,10 @@
 //! Idempotency keys, which map a `request_id` to the job that it started.
 //!
-//! The cluster retains the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time, and tracks
-//! the time of the newest evicted key. An unknown UUIDv7 from before that time may have been used
-//! already, so it is refused. A temporarily wrong wall clock cannot leave that time in the future.
+//! The cluster retains the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time, and
+//! remembers when the newest evicted key was used. A UUIDv7 key contains its creation time. If an
+//! unknown one is older than that evicted key, it may have been used and evicted too, so it is
+//! refused. The cutoff is also estimated from the current time, so a wall clock that was once far
+//! ahead does not cause new keys to be refused.
 
 use crate::raft_proposal::JobIdempotencyKey;
 use imbl::OrdMap;
@@ -60,11 +62,11 @@ impl UsedRequestIdTable {
     /// Whether an unknown key is older than the stored keys, and so may have been used and then
     /// evicted.
     ///
-    /// The key's timestamp is compared with the time at which the newest evicted key was used. That
-    /// time is estimated in two ways: as the wall time recorded back then, and as the current wall
-    /// time minus half the cluster time that has passed since. Subtracting only half allows for
-    /// differences between masters' clocks. The earlier estimate is used, because either wall time
-    /// may be years ahead.
+    /// The timestamp in the key (a UUIDv7) is compared with a cutoff: the wall time recorded when
+    /// the newest evicted key was used. If the master's clock was years ahead back then, that
+    /// cutoff would make every new key look expired. The cutoff is therefore capped at the current
+    /// wall time minus half the cluster time that has passed since. Only half is subtracted, so
+    /// that small differences between the masters' clocks do not lower a correct cutoff.
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
         let estimated_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));

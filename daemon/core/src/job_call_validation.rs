@@ -254,9 +254,10 @@ pub fn check_options_fit_feature_level(
     if level >= feature_level::CHANGE_CONTROL {
         return Ok(());
     }
-    // Refuse a dry run of an action job unless older versions can preview that job, which they can
-    // only for device and firmware jobs. A master with an older version would run any other action
-    // for real.
+    // Below the feature level `CHANGE_CONTROL`, a node with an older daemon version may become
+    // master and run this job. Among action jobs (kind `act`), such a version implements dry runs
+    // only for device and firmware jobs, and would run the others for real. So refuse dry runs of
+    // those others.
     let had_preview = declaration.has_preview && declaration.since_level < feature_level::DATABASES;
     if kwargs.dry_run && declaration.kind == Kind::Act && !had_preview {
         let message = format!("{} has no dry run", declaration.name);
@@ -328,9 +329,9 @@ pub fn check_params(
         if value.is_null() && param.kind != ParamType::Object {
             continue;
         }
-        // The request parser already limits nesting, with one exception: `serde_json` parses a
-        // string under the key `UNREADABLE` as JSON, which can make the value deeper. So check the
-        // depth again.
+        // Check the nesting depth again, although the request parser already limits it. If an
+        // object has the reserved key in `UNREADABLE`, `serde_json` parses that key's string value
+        // as embedded JSON, which can nest deeper than the limit.
         if !can_round_trip_json(value, NESTING_MAX) {
             let text = format!("`{name}` is nested too deep or has the reserved name {UNREADABLE}");
             return Err(
@@ -360,8 +361,9 @@ pub fn check_params(
     Ok(params)
 }
 
-/// Returns a warning for each number or boolean that arrived in place of a string. The caller's
-/// parser may have turned `010` into 8. The warnings omit the values, because they may be secrets.
+/// Returns a warning for each number or boolean that arrived in place of a string. Converting it
+/// back may not restore what the user typed: a YAML parser turns `010` into 8, for example. The
+/// warnings omit the values, because they may be secrets.
 pub fn non_string_value_warnings(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
     fn has_number_or_bool(value: &Value) -> bool {
         match value {
@@ -491,9 +493,9 @@ fn is_forbidden_control_char(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\r' | '\t')
 }
 
-/// Converts a value to a list of strings. A single string becomes a list of one, because ConfD's
-/// clients send it that way. A number becomes its digits, because users write `[/bin/sleep, 60]` in
-/// YAML.
+/// Converts a value to a list of strings. A single string becomes a list of one, because clients of
+/// the legacy ConfD API send it that way. A number becomes its digits, because users write
+/// `[/bin/sleep, 60]` in YAML.
 fn coerce_string_list(value: &Value, is_bad: fn(char) -> bool) -> Option<Value> {
     let line = |v: &Value| match v {
         Value::String(text) if !text.chars().any(is_bad) => Some(text.clone()),

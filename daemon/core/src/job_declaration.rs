@@ -217,7 +217,8 @@ impl Param {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobExecutionMode {
-    /// The job function runs before anything is proposed, and the entire job is one log entry.
+    /// The job's code runs before anything is written to the raft log. The submission and the
+    /// result are then stored together in one log entry.
     Once,
     /// The job may run commands. It is submitted and scheduled first, and then run.
     Long,
@@ -227,8 +228,8 @@ pub enum JobExecutionMode {
 #[derive(Clone, Copy, Debug)]
 pub struct JobCaller<'a> {
     pub user: &'a str,
-    /// The current time, for checking permit expiry. State's own clocks do not advance while the
-    /// cluster is idle.
+    /// The current time, for checking permit expiry. The times in the replicated state cannot be
+    /// used, because they advance only with log entries, and an idle cluster writes none.
     pub now: crate::credential_expiry::ClusterAndWallTime,
 }
 
@@ -278,8 +279,9 @@ pub struct JobDeclaration {
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
     pub scope: Option<fn(&State, JobCaller<'_>, &Params) -> PermitsCoveringJob>,
-    /// Whether the function of a job of kind `act` previews its work in a dry run. Otherwise a dry
-    /// run does not call the function, and shows only the targets.
+    /// Whether an action job (kind `act`) implements its own dry run. Otherwise a dry run does not
+    /// run the job's code, and only lists the nodes, devices and configuration entries that the job
+    /// would use.
     pub has_preview: bool,
     /// Resolves what a job of kind `act` would act on.
     pub targets: fn(&State, JobCaller<'_>, &Params) -> Result<JobTargets, RpcError>,
@@ -293,8 +295,8 @@ pub struct JobDeclaration {
     pub since_level: u32,
 }
 
-/// The `locks` function of a job that needs no locks, because other jobs cannot observe its changes
-/// half done.
+/// The `locks` function of a job that needs no locks. It suits a job whose changes other jobs can
+/// never see half done.
 pub fn no_locks(_: &State, _: &Params) -> Vec<JobPathLock> {
     Vec::new()
 }
@@ -311,7 +313,7 @@ pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
 
 impl JobDeclaration {
     /// The defaults for most declarations: a read-only job without parameters, which root and the
-    /// group exaadm may run.
+    /// administrators' group `exaadm` may run.
     pub const READ: JobDeclaration = JobDeclaration {
         name: "",
         group: "",
@@ -358,8 +360,9 @@ impl JobDeclaration {
         self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
     }
 
-    /// The job's declared deadline in seconds. With the parameter `batch`, a plug-in's job may run
-    /// on one node after another, so its timeout counts once for each node.
+    /// The job's declared deadline in seconds. A plug-in job that is called with the parameter
+    /// `batch` may run on the nodes one after another. Its deadline is therefore extended by the
+    /// plug-in's timeout for each additional node.
     pub fn declared_deadline_s(&self, state: &State, params: &Params) -> Option<u64> {
         let batches = if params.contains_key("batch") { state.members.len() as u64 } else { 1 };
         let timeout_s = self.plugin.map_or(0, |job| job.spec.timeout_s);
@@ -371,7 +374,8 @@ impl JobDeclaration {
         self.params.iter().find(|param| param.name == name)
     }
 
-    /// The names of the given parameters that are secret, by their declaration or by State.
+    /// The names of the given parameters that are secret. The job declares them so, or the
+    /// current configuration does, for example in a schema.
     pub fn secret_param_names(&self, state: &State, params: &Params) -> Vec<&'static str> {
         let extra = (self.extra_secrets)(state, params);
         let is_secret = |param: &&Param| {
@@ -410,8 +414,8 @@ impl JobDeclaration {
         text
     }
 
-    /// The allowed users as shown in help and description, including `self` and `all` if they
-    /// apply.
+    /// The users who may run the job, as shown in its help and description. The word `all` stands
+    /// for every user, and `self` for a user who runs the job on their own account.
     pub fn allowed_users(&self) -> Vec<&'static str> {
         if self.everyone {
             return vec!["all"];
@@ -420,7 +424,8 @@ impl JobDeclaration {
         self.users.iter().copied().chain(own).collect()
     }
 
-    /// The array of 12 details that `job_desc(name)[1]` returns.
+    /// The job's details in the format of the API method `job_desc`: a positional array of 12
+    /// values, which is the second element of the response.
     pub fn job_desc_details(&self) -> Value {
         let listed = |mandatory: bool| -> Map<String, Value> {
             self.params

@@ -15,7 +15,8 @@ pub struct JobSchedulerWorkList {
     pub schedule: Vec<u64>,
     /// Jobs in stage `scheduled` or `executed`, whose job function must be running.
     pub run: Vec<u64>,
-    /// Jobs that wait for the stage `committed`, each with the log index of its change.
+    /// Jobs that wait for the other nodes to apply their configuration change, each with the log
+    /// index of that change.
     pub commit: Vec<(u64, u64)>,
 }
 

@@ -13,14 +13,14 @@ use tiebeam_proto::outcome::{IllegalMove, Move};
 use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
 use tiebeam_proto::{Outcome, ResultObject, Stage, time::Time};
 
-/// The period in which a caller can still fetch a secret in a job's output. The secret is not
-/// stored, but derived again for each request.
+/// The period in which a caller can still fetch a secret that a job generated as output, such as a
+/// join token. The secret is not stored. It is derived from the cluster key again for each request.
 pub const DERIVED_US: u64 = 600 * 1_000_000;
 
 /// A job that is not yet in the history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
-    /// The number after the dot in the job's id.
+    /// The job's sequence number. A job's id has the form `MASTER_NODE.SEQUENCE`.
     pub sequence: u64,
     /// The record so far, which is archived at the end.
     pub record: Arc<JobRecord>,
@@ -28,8 +28,8 @@ pub struct Job {
     pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds or waits for.
     pub locks: Arc<[JobPathLock]>,
-    /// The encrypted parameters for the job function. Set only for jobs with
-    /// `JobExecutionMode::Long`.
+    /// The job's parameters, encrypted. Set only for jobs that are queued before they run
+    /// (`JobExecutionMode::Long`).
     pub inputs: Option<String>,
     /// Cluster time of the job's submission.
     pub submitted_us: u64,
@@ -39,7 +39,8 @@ pub struct Job {
     pub change_index: Option<u64>,
     /// The user who cancelled the job.
     pub cancel: Option<String>,
-    /// The commands that have an intent entry in the log, in log order.
+    /// The commands that the job has requested on nodes, in the order in which the raft log
+    /// recorded the requests.
     pub commands: Vec<JobNodeCommand>,
     /// The nondeterministic inputs that the job function has memoized, by key. A rerun after a
     /// failover reads the same values.
@@ -68,8 +69,8 @@ pub struct JobNodeCommand {
     pub spec: String,
     /// Cluster time of the command's deadline.
     pub deadline_us: u64,
-    /// The raft term of the log entry that authorized the command's start (the intent entry). This
-    /// term is the epoch in which the command may start.
+    /// The raft term of the log entry that authorized the command's start. The node records this
+    /// term in the command's journal file when it starts the command.
     pub epoch: u64,
     /// Whether the command has ended. Its result is in the job's record.
     pub ended: bool,
@@ -227,8 +228,8 @@ impl Job {
         self.record.commands.iter().any(|command| command.result == "cancelled")
     }
 
-    /// The job's expiring commands (device requests) that have no definite result yet, each with
-    /// its index.
+    /// The job's requests to devices that have no definite result yet, each with its index in
+    /// `commands`.
     pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &JobNodeCommand)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())

@@ -1,8 +1,8 @@
 //! Membership changes, roles and join tokens.
 //!
 //! The proposal of a membership change is stored as the context of raft's conf change entry, so
-//! both take effect atomically. Jobs decide whether a change is advisable, and apply decides
-//! whether it is possible.
+//! both take effect atomically. The job that proposes a change checks whether the change is
+//! advisable. The state machine checks only whether it is valid for the current members.
 
 use crate::replicated_state::{Member, State};
 use serde::{Deserialize, Serialize};
@@ -93,7 +93,7 @@ pub struct JoinToken {
     pub node: Option<u32>,
     /// The expiry time in cluster time.
     pub expires_us: u64,
-    /// The expiry time by the wall clock. Apply sets it.
+    /// The expiry time by the wall clock. The state machine sets this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<tiebeam_proto::time::Time>,
     /// SHA-256 of the public key of the node that joined with this token. If the join response is
@@ -150,7 +150,7 @@ impl RaftId {
         u32::try_from(self.0 >> 16).unwrap_or(u32::MAX)
     }
 
-    /// The incarnation, which rises each time the node id joins.
+    /// The incarnation: a counter that rises each time a node with this node id joins the cluster.
     pub fn incarnation(self) -> u16 {
         (self.0 & 0xFFFF) as u16
     }
@@ -176,8 +176,10 @@ impl State {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))
     }
 
-    /// The raft ids of the voters that joined before the member `raft_id`. A node that went offline
-    /// before that member joined does not know the member, but may know these older voters.
+    /// The raft ids of the voters that joined before the member `raft_id`. If that member is master
+    /// and a voter refuses its connections, it transfers leadership to one of these. The refusing
+    /// voter may have been offline since before the master joined, and then accepts only the older
+    /// members that it knows.
     pub fn voters_joined_before(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)

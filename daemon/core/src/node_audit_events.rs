@@ -1,8 +1,9 @@
 //! Observations that a node reports to the cluster: logins, its own start and stop, problems.
 //!
-//! A node spools its observations in a local file until State has them. Rows are numbered so that
-//! duplicates can be dropped. The file has a random name, so if it is lost, numbering restarts
-//! under a new name.
+//! A node keeps its observations in a local spool file until they are in the replicated state. Each
+//! row is identified by the file's name and a row number, so that a row that is sent twice can be
+//! dropped. The name is random. If the file is lost, the rows of its replacement are therefore not
+//! mistaken for duplicates.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::AuditRecord;

@@ -127,8 +127,9 @@ impl InstalledPluginJob {
         self.build_command_line(params).map(drop)
     }
 
-    /// Builds the job's locks from their path templates. A path is cut off before the first
-    /// parameter that the call omits, so the lock covers all values of that parameter.
+    /// Builds the job's locks from path templates that contain parameter placeholders. If the call
+    /// omits a parameter, the path is cut off before that placeholder. A lock covers all paths
+    /// below it, so the shorter path covers every value of the parameter.
     pub fn locks(&self, params: &Params) -> Vec<JobPathLock> {
         let plugin = &self.plugin.name;
         let by_default = (self.spec.kind == PluginJobAccessMode::Act).then(|| self.name.clone());

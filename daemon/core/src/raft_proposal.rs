@@ -87,9 +87,12 @@ pub struct JobSubmission {
     pub name: Arc<str>,
     pub kind: Kind,
     pub user: Arc<str>,
-    /// The config revision of the user's entry when the call was admitted. The revision at login
-    /// would be wrong here. One call of a multicall may change the caller's own entry, and the
-    /// following calls would then be declined.
+    /// The revision of the user's configuration entry when the master accepted the call. The job is
+    /// declined if that entry has changed since.
+    ///
+    /// The revision is read for each call instead of once at login, because an XML-RPC multicall
+    /// has one login for several calls. If one of them changed the caller's own entry, the revision
+    /// from the login would be outdated for the rest.
     pub credential_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -101,7 +104,8 @@ pub struct JobSubmission {
     /// be the seed, because apply assigns the id later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
-    /// The sealed parameters for the job function. Set only for jobs with `JobExecutionMode::Long`.
+    /// The job's parameters, encrypted. Set only for jobs that are queued before they run
+    /// (`JobExecutionMode::Long`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
     /// Metadata of the request, for the record.
@@ -136,7 +140,7 @@ pub struct ConfigReadSetEntry {
     pub seen: Option<u64>,
 }
 
-/// A single change to State in a plan.
+/// One write to the replicated state, as part of a job function's result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum PlannedStateWrite {
@@ -174,7 +178,8 @@ pub enum PlannedStateWrite {
         /// The job's id.
         job: String,
     },
-    /// Accepts a node's wall clock despite its offset.
+    /// Records that a node's wall clock is accepted as correct, although it differs from the
+    /// cluster's other clocks.
     ClockAccept {
         node: u32,
         /// The clock's offset in microseconds.
@@ -206,8 +211,9 @@ pub enum PlannedStateWrite {
     File { change: crate::bucket_files::BucketFileChange },
 }
 
-/// The inputs needed to derive a secret in a job's output again, so that the secret itself is not
-/// stored.
+/// Describes a generated secret in a job's output, such as a join token. The secret itself is not
+/// stored. It is derived from the cluster key and these fields whenever the caller fetches the
+/// output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOutputSecretRef {
     /// The key in the job's output object that holds the secret.
@@ -233,7 +239,7 @@ impl JobOutputSecretRef {
 /// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobFunctionResult {
-    /// The revision on which the plan is based.
+    /// The configuration revision that the job function read.
     pub base_revision: u64,
     /// Every path that the job function read.
     #[serde(default)]
@@ -330,7 +336,7 @@ pub struct CommandEnded {
     pub sealed_result: Option<String>,
 }
 
-/// Finishes a job with `JobExecutionMode::Long`.
+/// Records the result of a job that was queued before it ran (`JobExecutionMode::Long`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FinishJobProposal {
     /// The job's sequence number.
@@ -343,7 +349,8 @@ pub struct FinishJobProposal {
     pub finished: Time,
 }
 
-/// Moves finished jobs to the stage `committed`.
+/// Moves finished jobs to the stage `committed`, which means that the master has finished waiting
+/// for the other nodes to apply their changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MarkJobsCommittedProposal {
     /// Sequence numbers of the jobs.
@@ -358,7 +365,8 @@ pub struct MarkJobsCommittedProposal {
 
 macro_rules! bodies {
     ($($(#[$doc:meta])* $name:ident($inner:ty) = $number:literal,)*) => {
-        /// The body of a proposal. The numbers are a stored format.
+        /// The body of a proposal. Each variant's number is stored in the raft log, so it must
+        /// never change.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Body { $($(#[$doc])* $name($inner),)* }
 
@@ -450,7 +458,8 @@ pub struct ExpireDeviceRequestProposal {
     pub key: String,
 }
 
-/// A lock that a job needs only for its last steps.
+/// Acquires an additional lock for a running job. A job uses this for a lock that it needs only in
+/// its last steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AcquireJobLockProposal {
     /// The job's sequence number.
@@ -515,9 +524,9 @@ pub struct TruncateHistoryProposal {
     /// history, because the replicated state does not store it.
     #[serde(default)]
     pub floor_previous: Hash,
-    /// The hash of the second hash chain (over record digests) at the record just before
-    /// `floor_index`. `None` if that chain does not exist or the proposer could not compute the
-    /// hash.
+    /// The history has an additional hash chain that links the digests of its records. This is that
+    /// chain's hash at the last dropped record, from which the retained records are verified.
+    /// `None` if the chain does not exist or the proposer could not compute the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floor_proof: Option<Hash>,
     /// Records of read jobs below this history index are pruned. 0 leaves the current threshold
@@ -537,7 +546,8 @@ pub struct SkippedRaftEntryPlaceholder {
     pub digest: String,
 }
 
-/// The body number of [`Body::Raise`], for finding such an entry without decoding the log.
+/// The type number of a log entry that raises the feature level ([`Body::Raise`]). It allows such
+/// an entry to be recognised from its header alone.
 pub const RAISE: u16 = 16;
 
 /// A new feature level.

@@ -62,7 +62,8 @@ pub(crate) fn is_zero(index: &u64) -> bool {
 /// The number and fingerprint of the newest cluster key. State never holds the key itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterKeyStatus {
-    /// The key's number; 0 until the first rotation in this incarnation of the cluster.
+    /// The key's number. It is 0 until the first key rotation after the cluster was created,
+    /// restored or recovered.
     pub number: u32,
     /// The key's fingerprint. The number alone is ambiguous, because two masters may each generate
     /// a key with the same number.
@@ -116,7 +117,8 @@ pub struct HistoryChainEnds {
     /// The number of records of read jobs in the chain, including pruned ones.
     #[serde(default)]
     pub reads: u64,
-    /// A second hash chain over record digests, which stays verifiable after records are pruned.
+    /// The head of an additional hash chain, which links the digests of the history records rather
+    /// than their contents. It therefore stays verifiable after records are pruned.
     #[serde(default, skip_serializing_if = "HistoryDigestChainHead::is_none")]
     pub proof: HistoryDigestChainHead,
 }
@@ -139,13 +141,15 @@ impl HistoryDigestChainHead {
     }
 }
 
-/// The cluster time and the number of read jobs at one point in the history. Retention uses these
-/// checkpoints to compute the age and number of later read-job records.
+/// The cluster time and the count of read-only jobs at one position in the job history. Records of
+/// read-only jobs are retained up to a maximum age and count. These marks show up to which position
+/// the records exceed either limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOnlyJobRetentionMark {
     /// The cluster time at the checkpoint.
     pub clock_us: u64,
-    /// The value of `HistoryChainEnds::reads` at the checkpoint.
+    /// The total number of read-only jobs that the history had recorded at this position
+    /// (`HistoryChainEnds::reads`).
     pub reads: u64,
 }
 
@@ -154,7 +158,8 @@ pub struct ReadOnlyJobRetentionMark {
 pub struct InDoubtCommandLocks {
     /// The job's id.
     pub job: String,
-    /// The locks that are still held. If empty, this entry only waits for a late command result.
+    /// The locks that are still held. If there are none, the job is tracked only so that a
+    /// command's result can still be recorded when it arrives late.
     pub locks: Vec<JobPathLock>,
     /// The key and node of each command whose result is unknown.
     pub commands: Vec<(String, u32)>,
@@ -204,7 +209,8 @@ pub struct State {
     /// The number and fingerprint of the newest cluster key. The key itself is never stored here.
     #[serde(default, skip_serializing_if = "ClusterKeyStatus::is_initial_status")]
     pub shared_key: ClusterKeyStatus,
-    /// Suspect and accepted wall clocks, by node.
+    /// The wall clocks that are suspected to be wrong, and those that were accepted despite their
+    /// offset, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub clocks: OrdMap<u32, crate::clock_and_edit_notices::NodeClockSkewStatus>,
     /// For each node, the position of the last applied observation (login or event) from that node.
@@ -227,8 +233,9 @@ pub struct State {
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
     /// Password hashes by user.
     pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
-    /// For each account, the lowest sequence number that its jobs can have. Only accounts that were
-    /// created at feature level 9 or later are listed.
+    /// For each user account, the next job sequence number at the time when the account was
+    /// created. An older job with the same user name belongs to a deleted account, so the user does
+    /// not own it. Only accounts that were created at feature level 9 or later are listed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub first_jobs: OrdMap<Arc<str>, u64>,
     /// Revoked tokens, each with its original expiry time in cluster time. A token's id begins with
@@ -259,7 +266,8 @@ pub struct State {
     pub files: bucket_files::BucketFiles,
     /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
-    /// Jobs that created a revision and have not reached the stage `committed`.
+    /// Jobs that changed the configuration and still wait for the other nodes to apply the change
+    /// (the stage `committed`).
     pub uncommitted: OrdSet<u64>,
     /// The number of the last job.
     pub last_job: u64,
@@ -271,12 +279,14 @@ pub struct State {
     pub doubts: OrdMap<u64, InDoubtCommandLocks>,
     /// Idempotency keys.
     pub requests: UsedRequestIdTable,
-    /// The derivable secrets in each job's output, with the cluster time until which they may be
-    /// derived again. Keyed by job sequence number.
+    /// References to the generated secrets in each job's output, by job sequence number. The
+    /// secrets are not stored, but derived from the cluster key on request, until the given cluster
+    /// time.
     pub derived: OrdMap<u64, (u64, Vec<crate::raft_proposal::JobOutputSecretRef>)>,
     pub chain: HistoryChainEnds,
-    /// Checkpoints for the retention of read-job records, keyed by the index of the newest record
-    /// when each was taken. Checkpoints below `chain.reads_below` are removed.
+    /// Periodic samples of the time and the count of read-only jobs, which determine when the
+    /// history records of such jobs are pruned. The key is the index of the newest record at the
+    /// time of the sample. Samples for records that are already pruned are removed.
     #[serde(default)]
     pub read_marks: OrdMap<u64, ReadOnlyJobRetentionMark>,
 }
@@ -391,7 +401,8 @@ impl State {
         self.groups_of(user).any(|group| groups.contains(&group))
     }
 
-    /// Whether the user sees every job: root, members of exaadm and auditor.
+    /// Whether the user may see every job. That applies to root, to the administrators' group
+    /// `exaadm` and to the group `auditor`.
     pub fn can_see_all_jobs(&self, user: &str) -> bool {
         user == "root" || self.is_in_any_group(user, &["exaadm", "auditor"])
     }
@@ -450,8 +461,9 @@ impl State {
         self.jobs.get(&sequence).filter(|job| *job.record.job == *id)
     }
 
-    /// The jobs in `doubts` that still hold locks because a command's result is unknown. The other
-    /// jobs in `doubts` are tracked only to receive a late command result.
+    /// The ended jobs that still hold locks because the result of one of their commands is unknown.
+    /// This omits the entries of `doubts` that hold no locks and only wait for a late command
+    /// result.
     pub fn locks_in_doubt(&self) -> impl Iterator<Item = (&u64, &InDoubtCommandLocks)> {
         self.doubts.iter().filter(|(_, doubt)| !doubt.locks.is_empty())
     }

@@ -46,7 +46,8 @@ pub struct SavedPlanRef {
     pub expected: DryRunPlanFingerprint,
 }
 
-/// A digest for each changed path or target, so that a comparison can name what differs.
+/// The fingerprint of a dry run, which has one digest for each changed path or target. Separate
+/// digests let an error name the path or target in which the real run differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DryRunPlanFingerprint(BTreeMap<String, String>);
 

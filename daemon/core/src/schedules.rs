@@ -1,8 +1,10 @@
-//! The progress of each cron schedule. A cursor ensures that each due time starts at most one job.
+//! The progress of each cron schedule. A schedule's cursor is the time up to which it has been
+//! processed, and ensures that each due time starts at most one job.
 //!
-//! The master computes due times, because the state machine knows no time zones. A run's submission
-//! includes the cursor from which its due time was computed. The state machine accepts the run only
-//! if the cursor is unchanged. This compare-and-swap prevents a duplicate run after a failover.
+//! The master computes due times, because the raft state machine knows no time zones. A run's
+//! submission includes the cursor from which its due time was computed. The state machine accepts
+//! the run only if the cursor is unchanged. This compare-and-swap prevents a duplicate run after a
+//! failover.
 
 use crate::config_tree::ConfigTree;
 use crate::replicated_state::State;
@@ -17,8 +19,9 @@ use tiebeam_proto::time::Time;
 pub const SECTION: &str = "schedules";
 /// The prefix of a scheduled job's `reason`. The schedule's name follows it.
 pub const REASON_PREFIX: &str = "schedule ";
-/// A backward jump of the wall clock by more than this counts as a clock correction, and rewinds
-/// the schedules. Vixie cron has the same threshold.
+/// A backward jump of the wall clock by more than this counts as a clock correction. The schedules'
+/// next due times are then computed from the new time, so they do not wait for the clock to catch
+/// up. Vixie cron has the same threshold.
 const CLOCK_CORRECTION_US: i64 = 3 * 3_600 * 1_000_000;
 
 /// The cursors by the names of their schedules.
@@ -49,7 +52,8 @@ pub struct CronRunTrigger {
     pub schedule: Arc<str>,
     /// The revision of the schedule's entry that the master read.
     pub revision: u64,
-    /// The cursor that the master read.
+    /// The time up to which the schedule had been processed when the master computed this run's due
+    /// time.
     pub after: Time,
     pub due: Time,
     /// The reason why the master could not admit the job. The run then ends as declined.

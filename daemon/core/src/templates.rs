@@ -15,8 +15,9 @@ use tiebeam_proto::time::Time;
 pub const SECTION: &str = "templates";
 /// The key under which a rollout job memoizes its [`TemplateRolloutScope`] in the replicated state.
 pub const SCOPE_KEY: &str = "rollout";
-/// The path prefix of template rollout locks. A job releases such a lock even if its outcome is
-/// unknown. This is safe, because each node serializes its own rollout steps, and a later rollout
+/// The path prefix of the lock that a job holds while it rolls a template out to the nodes. Unlike
+/// other locks, this one is released even if the job's outcome is unknown. A second rollout cannot
+/// interfere with the first, because each node runs one rollout step at a time, and a later rollout
 /// completes an interrupted one.
 pub(crate) const LOCK_PREFIX: &str = "rollouts/";
 
@@ -98,7 +99,7 @@ impl Template {
         self.reads.iter().map(|path| ConfigPath::from_unchecked(path))
     }
 
-    /// Whether a change at this path can change the files.
+    /// Whether a configuration change at this path can change the files that the template renders.
     pub fn depends_on_path(&self, changed: &ConfigPath) -> bool {
         self.input_config_paths().any(|own| own.covers(changed) || changed.covers(&own))
     }

@@ -1,6 +1,6 @@
 //! Computes the diff between two configurations, and reverts a diff.
 //!
-//! Equal subtrees are recognised by hash, so the cost depends only on the size of the change. An
+//! Revisions share their equal subtrees, so the cost depends only on the size of the change. An
 //! added or removed subtree is one change. In a map that exists on both sides, each changed leaf is
 //! a separate change.
 

@@ -1,8 +1,8 @@
 //! Changes that are reverted unless somebody confirms them in time (commit-confirmed).
 //!
-//! The replicated state keeps the old values, including their encrypted secrets. A revert can
-//! therefore restore a secret. The job history could not, because it stores only the hashes of
-//! secrets.
+//! The old values are kept in the replicated state, including their encrypted secrets, so that a
+//! revert can restore a secret. They cannot be taken from the job history, because the history
+//! stores only the hashes of secrets.
 
 use crate::config_path::ConfigPath;
 use crate::config_transaction::contains_secret_marker;
@@ -97,8 +97,8 @@ impl UnconfirmedChange {
 }
 
 /// Widens a path inside a cron schedule to the whole schedule, and leaves other paths unchanged. A
-/// partial revert would mix two versions of the schedule, and could run one user's job with another
-/// user's rights.
+/// schedule stores both a job and the owner with whose rights the job runs. Reverting only one of
+/// those fields could therefore run one user's job with another user's rights.
 fn widen_to_whole_schedule(path: &str) -> ConfigPath {
     let at = ConfigPath::from_unchecked(path);
     if at.section() != schedules::SECTION {
@@ -157,8 +157,9 @@ impl State {
         self.unconfirmed.get(&sequence).filter(|change| *change.job == *job)
     }
 
-    /// Checks that `user` may add an unconfirmed change. Half of the cluster-wide limit is reserved
-    /// for administrators.
+    /// Checks that `user` may make another change that is reverted unless confirmed. The number of
+    /// such pending changes is limited, and half of the cluster-wide limit is reserved for
+    /// administrators.
     pub(crate) fn check_unconfirmed_change_limit(&self, user: &str) -> Result<(), String> {
         let all = self.unconfirmed.len();
         let own = self.unconfirmed.values().filter(|change| *change.user == *user).count();
@@ -181,9 +182,9 @@ impl State {
         within_s: u64,
         (config, changes): (&ConfigTree, &[Change]),
     ) {
-        // Adding the first schedule shows in the diff as adding the whole section `schedules`.
-        // Track only the added schedules, so that changes to other schedules do not overlap this
-        // one.
+        // The first cron schedule appears in the diff as the addition of the whole section
+        // `schedules`. Track only the paths of the added schedules. Otherwise a later change to any
+        // other schedule would conflict with this unconfirmed change.
         let own_paths = |change: &Change| {
             let at = ConfigPath::from_unchecked(&change.path);
             match change.value.as_ref().and_then(Value::as_object) {

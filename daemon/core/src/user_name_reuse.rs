@@ -1,8 +1,9 @@
 //! Distinguishes user accounts from user names.
 //!
-//! A name can be reused after `user_delete`, and a rollback can swap the account behind a name. The
-//! new account inherits nothing from the former one. An account begins with the revision that wrote
-//! its user id, which no job changes afterwards.
+//! A name can be reused after `user_delete`, and a configuration rollback can bring back an earlier
+//! account of the same name. The account that then has the name inherits nothing from the former
+//! one. An account is identified by the configuration revision that wrote its user id, because no
+//! job changes that id afterwards.
 
 use crate::config_tree::ConfigTree;
 use crate::live_job::{Job, parse_job_id};
@@ -47,8 +48,8 @@ pub fn account_creation_revision(config: &ConfigTree, user: &str) -> Option<u64>
     config.get_by_segments(&["users", user, "id"]).map(|id| id.revision())
 }
 
-/// The user names whose account is deleted or created by a change. A name whose account is swapped
-/// is in both lists.
+/// The user names whose account is deleted or created by a configuration change. A name is in both
+/// lists if the change replaces its account with another account of the same name.
 #[derive(Debug, Default)]
 pub(crate) struct UserAccountDiff {
     pub ended: Vec<Arc<str>>,

@@ -15,14 +15,14 @@ use tiebeam_core::database_failover::{DatabaseFailoverState, WalPosition};
 #[serde(default)]
 pub struct PostgresInstanceSpec {
     pub node: u32,
-    /// The node's raft id. It changes when the node rejoins the cluster, in which case the data on
-    /// its disk may be stale.
+    /// The node's raft id. A node gets a new raft id when it rejoins the cluster. The agent takes
+    /// such a change as a sign that the PostgreSQL data on the node's disk may be stale.
     pub raft_id: u64,
     /// The revision of the database's configuration.
     pub revision: u64,
     pub running: bool,
-    /// Whether the instance stays stopped, because its node is a reserve or is suspended, and no
-    /// election of a primary needs its data.
+    /// Whether the instance stays stopped. That is the case if its node is a spare (reserve) or is
+    /// suspended, and its data is not needed to elect a new primary.
     pub is_spare: bool,
     pub stop_immediately: bool,
     pub strict: bool,
@@ -105,18 +105,23 @@ pub struct LoadedPostgresConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PostgresInstanceStatus {
-    /// The configuration revision of the spec that this status responds to.
+    /// The configuration revision in the last desired state (spec) that the agent received from the
+    /// daemon.
     pub revision: u64,
-    /// The epoch of the spec that this status responds to.
+    /// The database's election number (epoch) in the last desired state (spec) that the agent
+    /// received from the daemon.
     pub epoch: u32,
     /// The highest election epoch or PostgreSQL timeline that is recorded for this data directory.
     pub data_epoch: u32,
-    /// The generation of the data in this directory. A reset or a forced failover begins a new one.
+    /// The generation number of the data in this directory. The database gets a higher number
+    /// whenever a reset or a forced failover replaces its contents. A directory with a lower number
+    /// is obsolete.
     pub data_base: u64,
     /// Whether the data directory is complete.
     pub has_data: bool,
-    /// Whether the data is known not to be stale, so that its WAL position counts in an unforced
-    /// election of a primary.
+    /// Whether the data directory is known not to be an outdated copy, such as one from before the
+    /// node rejoined the cluster. Only then does its WAL position count in an election of a
+    /// primary, unless an operator forces the election.
     pub is_trusted: bool,
     pub role: PostgresInstanceRole,
     /// The WAL position that the instance reports for the election. It is set once the instance has
@@ -127,18 +132,20 @@ pub struct PostgresInstanceStatus {
     pub is_deposed: bool,
     /// Whether the job `db_stop` stopped the instance when it last ran as the primary.
     pub was_stopped_by_job: bool,
-    /// The version of the list of synchronous standbys for which the primary has confirmed that
-    /// those standbys have every commit.
+    /// Set once the primary has confirmed that its synchronous standbys have every commit. The
+    /// value is the version number of the standby list that it checked.
     pub confirmed: Option<u64>,
     /// Whether the primary takes writes.
     pub is_open: bool,
-    /// The replication lag in bytes, by standby node. Only standbys that stream under an
-    /// `application_name` of the current epoch are listed.
+    /// The replication lag in bytes, by standby node. A standby is listed only if its
+    /// `application_name` contains the current election epoch, which shows that it follows the
+    /// current primary.
     pub standbys: BTreeMap<u32, u64>,
     pub timeline: Option<u32>,
     /// The bytes by which a standby's replay is behind the last position that its primary sent.
     pub replay_lag_bytes: Option<u64>,
-    /// The sequence number of the last restart request that the server has obeyed by stopping.
+    /// Restart requests are numbered. This is the number of the last one for which the agent has
+    /// stopped the server.
     pub restart: u64,
     /// The configuration that the running server has loaded.
     pub loaded: Option<LoadedPostgresConfig>,

@@ -25,9 +25,9 @@ pub struct DatabaseBackupCatalogEntry {
     /// The major version of PostgreSQL.
     pub version: u32,
     pub started_s: i64,
-    /// The time of a commit that the primary made after the backup, to prove that it was still the
-    /// primary. Without that commit the backup is unusable, because it may come from a deposed
-    /// primary.
+    /// The time of a dummy commit that the primary made after the backup. The commit's success
+    /// proves that the server had not been replaced as the primary during the backup. If this is
+    /// `None`, the backup is unusable, because its WAL may have diverged from the new primary's.
     pub confirmed_us: Option<i64>,
     pub expires_s: Option<i64>,
     pub stored_bytes: u64,
@@ -114,8 +114,9 @@ impl DatabaseBackupListing {
             .take(self.backups.len())
     }
 
-    /// The level that a new backup in `archive` gets. This is `wanted` if the newest backup is
-    /// usable and its full backup has not expired. Otherwise it is 0, which means a full backup.
+    /// The level of the next backup in `archive`, where 0 means a full backup and higher levels
+    /// build on earlier backups. Returns `wanted` if the newest backup is usable and the full
+    /// backup that it builds on has not expired. Otherwise returns 0.
     pub fn next_backup_level(&self, archive: &str, wanted: u32, now_s: i64) -> u32 {
         let newest = self.backups.iter().rfind(|backup| backup.archive == archive);
         let usable = newest.filter(|backup| backup.confirmed_us.is_some());

@@ -1,6 +1,7 @@
-//! The requests of jobs that run pgBackRest or `pg_upgrade` on a node.
+//! The messages with which jobs make a node run pgBackRest or `pg_upgrade`.
 //!
-//! A request names its remote volume. The node's daemon adds the address and the secret key.
+//! A request gives only the name of the backup store (a remote volume). The node's daemon adds the
+//! store's address and secret key.
 
 use crate::database_config::ResolvedDatabase;
 use crate::database_node_requests::NewPostgresDataDirOptions;
@@ -43,8 +44,9 @@ impl From<&ResolvedDatabase> for LocalPostgresInstanceRef {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DatabaseBackupStoreOperation {
-    /// Changes nothing, and prints a `Result` with a `DatabaseBackupListing` or the store's error.
-    /// The backups of the database `with_wal_of` get their WAL coverage.
+    /// Lists the backups. Changes nothing, and prints a `Result` with a `DatabaseBackupListing` or
+    /// the store's error. For each backup of the database `with_wal_of`, the listing also says how
+    /// far the archived WAL after it reaches.
     List {
         with_wal_of: Option<String>,
     },

@@ -1,4 +1,5 @@
-//! The configuration sections `volumes` and `databases`, which hold what users chose.
+//! The configuration sections `volumes` and `databases`, which hold the users' settings for each
+//! volume and database.
 
 use crate::size_units::parse_size;
 use crate::wal_archive_state::WalArchiveConfig;
@@ -24,7 +25,8 @@ pub const SUPERUSER_ROLE: &str = "tiebeam";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseVolumeConfig {
     pub id: u32,
-    /// A key of the node setting `databases.disks`.
+    /// The name of the disk that holds the volume. Each node maps this name to a directory in its
+    /// setting `databases.disks`.
     pub disk: String,
     /// The disk space that had to be free when the volume was created. It is not enforced as a
     /// quota.
@@ -61,7 +63,7 @@ pub struct DatabaseConfig {
     pub reserve: Vec<u32>,
     /// The nodes that are out of service. Their data stays.
     pub suspended: Vec<u32>,
-    /// The number of suspended active nodes that no reserve has replaced.
+    /// The number of active nodes that were suspended without a reserve node taking their place.
     pub vacancies: usize,
     /// PostgreSQL's parameters.
     pub parameters: BTreeMap<String, String>,
@@ -104,7 +106,8 @@ impl DatabaseConfig {
 #[serde(default)]
 pub struct DatabasePasswords {
     /// The initial password of [`OWNER_ROLE`]. A password stored under `ADMIN_PASSWORD_KEY`
-    /// overrides it. `None` after a restore without the cluster's keys.
+    /// overrides it. `None` if the cluster was restored from a backup without the keys that decrypt
+    /// the password.
     pub admin: Option<String>,
     pub superuser: String,
 }
@@ -187,9 +190,9 @@ impl ResolvedDatabase {
         let Some(state) = &self.failover else { return nodes };
         nodes.insert(state.last);
         nodes.extend(&state.quorum);
-        // After a cluster restore or in a forced election, the replicated state may be older than
-        // the databases. Even a reserve node may then have the newest data, so all listed nodes run
-        // an instance.
+        // After a cluster restore or in a forced election, the replicated failover state may be
+        // outdated, and so cannot tell which node has the newest data. Even a reserve node may have
+        // it, so all configured nodes run an instance.
         if state.held || state.needs != FailoverElectionQuorum::Usual {
             nodes.extend(self.config.all_configured_nodes());
         }
@@ -226,7 +229,8 @@ impl ResolvedDatabase {
         )
     }
 
-    /// The parameters that follow from memory and volume, overridden by the user's parameters.
+    /// The PostgreSQL parameters that are derived from the database's memory size and volume size,
+    /// overridden by the user's parameters.
     pub fn tuning_parameters(&self) -> BTreeMap<String, String> {
         let memory_mib = parse_size(&self.config.memory).unwrap_or_default() >> 20;
         let volume_mib = parse_size(&self.volume.size).unwrap_or_default() >> 20;

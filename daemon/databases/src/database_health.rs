@@ -105,9 +105,10 @@ impl DatabaseHealthView {
     pub fn run_state(&self) -> DatabaseRunState {
         let Some(state) = &self.database.failover else { return DatabaseRunState::Setup };
         if !self.database.config.running {
-            // The database counts as stopped only once the last primary or all of its synchronous
-            // standbys have stopped. Until then, a partitioned primary could still acknowledge
-            // commits.
+            // The database counts as stopped only once its most recent primary, or all of that
+            // primary's synchronous standbys, have reported that they stopped. A primary that is
+            // cut off from the master may still be running, but it cannot acknowledge commits
+            // without a synchronous standby.
             let is_stopped =
                 !state.held && state.has_enough_election_reports(|node| self.has_stopped(node));
             return if is_stopped { DatabaseRunState::Setup } else { DatabaseRunState::Shutdown };

@@ -81,10 +81,11 @@ pub enum DatabaseNodeOperation {
     BackupProgress {
         directory: String,
     },
-    /// Makes a commit on the running primary, and waits until that commit is archived.
-    /// Point-in-time recovery needs a commit after its target time.
+    /// Makes a dummy commit on the running primary, and waits until that commit is archived.
+    /// Point-in-time recovery recognises its target time only when it finds a later commit in the
+    /// WAL, and an idle database may have none.
     ArchiveCommit(LocalPostgresInstanceRef),
-    /// Changes no data, and prints an `PgUpgradeCheckResult`.
+    /// Runs `pg_upgrade --check`, and prints a `PgUpgradeCheckResult`. Changes no data.
     CheckUpgrade(PgUpgradeOptions),
     /// Runs `pg_upgrade` to copy the stopped instance's data into a new data directory of a newer
     /// PostgreSQL version.

@@ -31,7 +31,7 @@ impl DatabaseHealthView {
         Vec::from_iter(nodes.iter().map(describe)).join(", ")
     }
 
-    /// The database's problems, worst first, without its name.
+    /// The database's problems, worst first. The messages omit the database's name.
     pub fn problems(&self, cluster: &State) -> Vec<String> {
         let name = &self.database.name;
         let Some(state) = &self.database.failover else {

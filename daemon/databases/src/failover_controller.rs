@@ -1,8 +1,9 @@
 //! The master's decisions for one database: when to elect a new primary, and which standbys are
 //! synchronous.
 //!
-//! Safety does not depend on the timeouts here. The raft state machine validates each proposed step
-//! again, so a stale master is harmless.
+//! Safety does not depend on the timeouts here. Each decision is proposed to raft as a step, and
+//! the state machine validates the step again when it applies it. A master that decides from
+//! outdated state therefore does no harm.
 
 use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
@@ -66,9 +67,9 @@ impl DatabaseFailoverController {
         {
             return Some(step);
         }
-        // Drop a synchronous standby only on the report of a running primary. Otherwise the
-        // primary's own failure would make all standbys look lost, and none of them could then be
-        // elected.
+        // Remove a standby from the synchronous set only if a running primary reports it missing.
+        // When the primary itself fails, all standbys stop streaming. Removing them then would
+        // leave no standby that could be elected.
         let status = instance.status_in_epoch(state.epoch);
         let status = status.filter(|status| status.role == PostgresInstanceRole::Primary)?;
         let generation = state.generation;
@@ -84,7 +85,8 @@ impl DatabaseFailoverController {
     /// this after [`Self::next_step`], which keeps the timers.
     pub fn offline_node_to_replace(&self, health: &DatabaseHealthView, now_ms: u64) -> Option<u32> {
         let config = &health.database.config;
-        // Only a primary that takes writes proves that the offline node's data is not needed.
+        // Replace the offline node only while a primary accepts writes. Otherwise an election may
+        // still need the offline node's data.
         let is_running = health.run_state() == DatabaseRunState::Running;
         let (_, primary) =
             health.primary().filter(|_| is_running && !health.database.is_held_after_recovery())?;
@@ -127,7 +129,9 @@ impl DatabaseFailoverController {
         if !set.is_empty() {
             return set;
         }
-        // A standby whose daemon is down still protects commits while it streams.
+        // No other standby qualifies, so keep each synchronous standby that still streams, even if
+        // its node's daemon is down. PostgreSQL keeps running without the daemon, so that standby
+        // still receives each commit.
         let streaming = state.synchronous.iter().copied().filter(is_streaming);
         let streaming: BTreeSet<u32> = streaming.filter(is_active).collect();
         if streaming.is_empty() && database.config.strict {
@@ -137,9 +141,10 @@ impl DatabaseFailoverController {
     }
 }
 
-/// Returns the step that begins an election if the primary is deposed, failed or offline. For a
-/// failed or offline primary, every standby in `quorum` must be able to report its WAL position, so
-/// that the election can finish.
+/// Returns the step that begins an election if the primary is deposed, failed or offline. Without
+/// the old primary, an election can finish only if all confirmed synchronous standbys
+/// (`state.quorum`) report their WAL positions. For a failed or offline primary, the election
+/// therefore begins only if they all can.
 fn step_to_begin_election(
     state: &DatabaseFailoverState,
     instances: &ObservedPostgresInstances,
@@ -185,8 +190,8 @@ fn step_to_end_election(
     let status_of = |node: &u32| instances.get(node)?.status_in_epoch(state.epoch);
     let mut reported: BTreeMap<u32, &PostgresInstanceStatus> =
         instances.keys().filter_map(|node| Some((*node, status_of(node)?))).collect();
-    // The winner is promoted to a timeline whose number is the election epoch. Ignore instances
-    // whose timeline is already that high.
+    // The winner is promoted to a timeline whose number is the election epoch, and a promotion must
+    // raise the timeline. Ignore instances whose timeline has already reached that number.
     reported.retain(|_, status| status.report.is_some_and(|at| at.timeline < state.epoch));
     let is_settled =
         |node| reported.contains_key(node) || status_of(node).is_some_and(|s| !s.has_data);
@@ -203,8 +208,9 @@ fn step_to_end_election(
         FailoverElectionQuorum::All => instances.keys().all(is_settled),
         FailoverElectionQuorum::Any => has_waited || instances.keys().all(is_settled),
     };
-    // WAL positions are comparable only within one generation of the data. Consider only the
-    // instances of the newest generation, which has the highest `data_base`.
+    // A reset or a forced failover replaces the database's contents and raises its generation
+    // number (`data_base`). WAL positions from before and after that cannot be compared, so
+    // consider only the instances with the highest number.
     let is_forced = state.needs == FailoverElectionQuorum::Any;
     let history =
         |status: &PostgresInstanceStatus| (status.data_base, is_forced && status.is_trusted);

@@ -22,7 +22,8 @@ impl DatabaseConfig {
         self.activate_reserves(lost, is_usable);
     }
 
-    /// Lets each suspended node among `nodes` fill a vacancy, or else makes it a reserve.
+    /// Resumes the suspended nodes among `nodes`. Each becomes active if an earlier suspension left
+    /// an active place unfilled (a vacancy), and otherwise becomes a reserve.
     pub fn resume_nodes(&mut self, nodes: &[u32]) {
         for node in self.suspended.extract_if(.., |node| nodes.contains(node)) {
             if self.vacancies > 0 {

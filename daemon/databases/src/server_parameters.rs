@@ -63,8 +63,9 @@ fn is_reserved_parameter(name: &str, value: &str) -> bool {
     name != "search_path" && MANAGED.iter().any(matches)
 }
 
-/// Parses entries of the form `name=value`, by lowercase name. A single entry is split at blanks if
-/// each of its words is a parameter.
+/// Parses entries of the form `name=value` into a map that is keyed by the lowercase name. If there
+/// is only one entry, and each of its words looks like a parameter, that entry is split at
+/// whitespace.
 ///
 /// # Errors
 /// An entry is malformed, repeated or managed by Tiebeam. The text names the entry.

@@ -1,9 +1,9 @@
 //! The WAL archive of a database: whether it is in use, and when the master must stop archiving to
 //! it.
 //!
-//! An archive covers one continuous generation of the data. It ends if the data is replaced, if
-//! backups move to another volume, or if the store is unreachable for too long. The next backup
-//! begins a new archive.
+//! An archive holds an unbroken sequence of WAL. It ends if the database's contents are replaced,
+//! if backups move to another volume, or if the backup store is unreachable for too long. The next
+//! backup begins a new archive.
 
 use crate::database_config::ResolvedDatabase;
 use crate::database_health::DatabaseHealthView;
@@ -19,11 +19,12 @@ pub struct WalArchiveConfig {
     pub volume: String,
     /// The name of pgBackRest's stanza.
     pub name: String,
-    /// Identifies the generation of the data that was archived. The archive is in use only while
-    /// this equals the `base` of the database's failover state.
+    /// The value of `DatabaseFailoverState::base` when the archive began. That number rises
+    /// whenever a reset or a forced failover replaces the database's contents. The archive is no
+    /// longer used once the two differ, because new WAL would not continue the archived WAL.
     pub base: u64,
-    /// The database's `backup_end_s` when the archive began. While the two values are equal, the
-    /// archive has no backup yet.
+    /// The end time of the database's newest backup (`backup_end_s`) when this archive began. As
+    /// long as the database still has that value, no backup has been made into this archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_backup_end_s: Option<i64>,
     /// The time at which the master ended the archive, in RFC 3339.
@@ -36,8 +37,9 @@ pub struct WalArchiveConfig {
 #[serde(default)]
 pub struct WalArchiverStatus {
     pub waiting_segments: u64,
-    /// The number of unarchived WAL segments on the current primary's own timeline. After a
-    /// failover, most older segments that wait have already been archived by the former primary.
+    /// The number of unarchived WAL segments on the current primary's own timeline. Segments of
+    /// earlier timelines are not counted, because the former primary has already archived most of
+    /// them.
     pub own_waiting_segments: u64,
     /// The reason why no segment has been archived for a while.
     pub error: Option<String>,
@@ -82,9 +84,10 @@ impl DatabaseHealthView {
         self.database.active_wal_archive().and(self.primary()?.1.archiver.as_ref())
     }
 
-    /// The WAL archive that the master must stop using, if any. This applies if its volume was
-    /// deleted, or if archiving fails and the backlog exceeds `wal_keep_size`. A larger backlog
-    /// would fill the primary's disk, and a failover would lose it.
+    /// The WAL archive that the master must stop using, if any. That is the case if the archive's
+    /// volume was deleted, or if archiving fails and the unarchived WAL exceeds `wal_keep_size`.
+    /// The primary keeps all unarchived WAL, so its disk would fill up. Standbys keep only
+    /// `wal_keep_size` of WAL, so a failover would lose the rest of the backlog anyway.
     pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
         if self.database.lacks_archive_volume {
             return self.database.active_wal_archive();
@@ -96,7 +99,7 @@ impl DatabaseHealthView {
             .filter(|_| waiting_bytes > self.database.wal_keep_bytes())
     }
 
-    /// The reason why a database with backups gets no WAL into its archive.
+    /// The reason why the WAL of a database that has backups is not being archived.
     pub fn wal_archiving_problem(&self) -> Option<String> {
         let archive = self.database.config.archive.as_ref()?;
         let volume = &archive.volume;

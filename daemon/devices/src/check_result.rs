@@ -57,8 +57,8 @@ impl DeviceCheckFailureKind {
 
 /// The prefix of the explanation when a BMC denied the login.
 pub const DENIED: &str = "the BMC denied the login";
-/// Text added to the login denial message if the credential has worked before. Such a credential is
-/// retried after only a short pause.
+/// Text that is added to the message about a denied BMC login if the same credential has worked
+/// before. The text tells the operator that the login will be retried after only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl DeviceCheckFailure {

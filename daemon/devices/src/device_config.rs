@@ -119,9 +119,11 @@ impl BmcProtocol {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceTrustPins {
-    /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
+    /// SHA-256 of the BMC's public key. The key is pinned instead of the certificate, so that a
+    /// renewed certificate with the same key is still trusted.
     pub bmc: Option<String>,
-    /// The Redfish path of the system. Storing it lets a poll use a single request.
+    /// The Redfish path of the device's `ComputerSystem`. A poll reads this path directly, and so
+    /// needs no further requests to look it up.
     pub system: Option<String>,
     /// The cipher suite of IPMI.
     pub cipher: Option<u8>,
@@ -195,8 +197,9 @@ pub struct BmcConnectionSettings {
     pub authority: Option<String>,
     /// The response timeout in seconds.
     pub answer_s: Option<u16>,
-    /// The maximum pause before a login that the BMC denied is retried. A firmware job sets this
-    /// while the BMC restarts after its own update.
+    /// The maximum pause before a login that the BMC denied is retried. A firmware job sets a short
+    /// pause while it updates the BMC itself, because a freshly updated BMC may reject valid logins
+    /// for a while.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denial_pause_ms: Option<u64>,
 }
@@ -402,8 +405,9 @@ impl DeviceConnectionTarget {
         address.map_err(|why| RpcError::invalid(field, why))
     }
 
-    /// Expands the device's placeholders and those in `words`. Other braces are left alone, because
-    /// awk arguments contain them.
+    /// Expands the placeholders in `template`: `{name}`, `{address}`, `{bmc}`, `{label:...}` and
+    /// the keys of `words`. Other braces are left alone, because a template may be a program
+    /// argument with literal braces, such as an awk script.
     ///
     /// # Errors
     /// The template refers to a label or a BMC that the device lacks.

@@ -46,7 +46,8 @@ impl DeviceHold {
     pub fn for_device(config: &ConfigTree, device: &str) -> Option<DeviceHold> {
         let node = config.get_by_segments(&["devices", device, "held"])?;
         let mut hold: DeviceHold = serde_json::from_value(node.to_redacted_value()).ok()?;
-        // A newer account with the holder's name must not inherit the hold.
+        // The user who placed the hold (reservation) may have been deleted since. A new account
+        // with the same name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
         if let Some(DeviceHold { by, .. }) = personal
             && user_name_reuse::account_creation_revision(config, by) > Some(node.revision())

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::RpcError;
 
-/// The selector for devices that have a reason set in Slurm.
+/// The selector for devices whose Slurm node has a reason set for being drained or down.
 pub const SINFO: &str = "group:sinfo";
 /// The maximum number of selectors per call. It is limited because each one may scan all devices.
 const SELECTORS_MAX: usize = 256;
@@ -22,8 +22,9 @@ pub struct DeviceSelectorResolver<'a> {
     pub sinfo: Option<Vec<&'a str>>,
     /// Whether an unknown name is accepted as a new device.
     pub accepts_new: bool,
-    /// Whether selectors that match nothing are ignored. Permits need this option, because a device
-    /// that a permit lists may have been deleted.
+    /// Whether selectors that match nothing are ignored instead of causing an error. This is set
+    /// for the selectors of a permit (a user's right to act on certain devices), because a device
+    /// may have been deleted since the permit was granted.
     pub skips_unknown: bool,
 }
 
@@ -127,8 +128,9 @@ impl<'a> DeviceSelectorResolver<'a> {
     fn resolve_name(&self, name: String) -> Result<String, RpcError> {
         let known = self.devices.keys().map(String::as_str);
         match self.canonical_name(&name) {
-            // Keep the given spelling, so that validation rejects a new name that differs from an
-            // existing name only in case.
+            // The caller is adding devices, and this name matches an existing device if case is
+            // ignored. Keep the caller's spelling, so that validation rejects a name that differs
+            // only in case, rather than treating it as the existing device.
             Some(own) if self.accepts_new && own.eq_ignore_ascii_case(&name) => Ok(name),
             Some(own) => Ok(own.to_owned()),
             None if self.accepts_new => Ok(name),

@@ -204,7 +204,9 @@ impl DeviceStatusQuery {
     }
 }
 
-/// Whether a row shows a problem, regardless of its state. Slurm marks unresponsive nodes with `*`.
+/// Whether a device's row in the status table shows a problem, regardless of the device's overall
+/// state. `marks` lists the substrings that indicate a bad Slurm state. Slurm appends `*` to the
+/// state of an unresponsive node.
 fn has_problem(row: &Value) -> bool {
     let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
     let slurm = row["slurm"].as_str().unwrap_or_default();

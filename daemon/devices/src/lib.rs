@@ -3,12 +3,12 @@
 //! The [`registry`] holds each device's [`device_config`], and [`device_selector`] and [`hostlist`]
 //! choose among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the
 //! process that talks to devices. The probe returns a [`check_result`] for each [`check_kind`].
-//! [`device_liveness`] and [`status_table`] evaluate these results, and an [`advice_rule`] recommends
-//! a device action.
+//! [`device_liveness`] and [`device_status_report`] evaluate these results, and
+//! [`remediation_advice`] recommends a device action.
 //!
-//! An [`action_request`] is one request that changes a device. `reboot_escalation` chooses the
-//! request from the [`polled_machine_status`], and [`restart_detection`] detects whether the machine has
-//! restarted.
+//! An [`probe_action_request`] is one request that changes a device. `reboot_escalation` chooses
+//! the request from the [`polled_machine_status`], and [`restart_detection`] detects whether the
+//! machine has restarted.
 //!
 //! This crate does no I/O. It runs on the request path, so it returns errors and never panics.
 

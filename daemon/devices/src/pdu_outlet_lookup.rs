@@ -42,8 +42,8 @@ impl DeviceRegistry {
         self
     }
 
-    /// Whether a device other than `device` is connected to this outlet, under any spelling of its
-    /// number.
+    /// Whether a device other than `device` is connected to this outlet. Outlets are compared by
+    /// their SNMP objects, because an outlet's number can be spelled in several ways.
     pub fn is_outlet_shared(&self, feed: &ResolvedPduOutlet, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
         let outlets = others.flat_map(|(_, entry)| json_array_strings(&entry["outlets"]));

@@ -34,7 +34,8 @@ impl MachinePowerAndBootStatus {
                 _ => Err(DeviceCheckFailureKind::Skipped
                     .into_failure(format!("the device has no {part}"))),
             };
-        // A poll that timed out reports the last known state, which is stale.
+        // If the poll timed out, the check `State` has failed and `report.state` holds only the
+        // last known state. Discard that stale state.
         let is_fresh = !matches!(report.cells.get(&DeviceCheckKind::State), Some(Err(_)));
         MachinePowerAndBootStatus {
             state: report.state.filter(|_| is_fresh),

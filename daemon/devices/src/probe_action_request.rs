@@ -1,8 +1,9 @@
 //! The request that a job sends to the probe process to change a device.
 //!
-//! The job's intent entry in the log holds the digest of this request's JSON. A newly added field
-//! must therefore be omitted when it has its default value. Otherwise a job that an older version
-//! started would end as indeterminate.
+//! Before a request is sent, the digest of its JSON is stored in the raft log. A job that resumes
+//! on a new master builds the request again and compares the digests. A newly added field must
+//! therefore be omitted when it has its default value. Otherwise a job that an older version
+//! started would find a different digest, and end as indeterminate.
 
 use crate::device_config::DeviceConnectionTarget;
 use crate::firmware::image::FirmwareImageFileInfo;
@@ -56,7 +57,8 @@ pub enum DeviceActionRequest {
     /// Runs a site-defined program. `words` holds additional values for the placeholders in its
     /// arguments.
     Program { program: SiteDefinedDeviceProgram, words: BTreeMap<String, String> },
-    /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
+    /// Changes the state of `node` in Slurm. `reason` is the drain reason that this job sets, by
+    /// which it later recognises its own drain.
     Slurm { change: SlurmDrainRequest, node: String, reason: String },
     /// One request of a firmware update. The output is a [`BmcFirmwareUpdateResponse`].
     Update(BmcFirmwareUpdateOperation),
@@ -150,8 +152,8 @@ pub const DRAIN_REASON_PREFIX: &str = "tiebeam job ";
 /// Slurm's reason for an unresponsive node. Slurm may clear it by itself, so it does not count as a
 /// drain.
 pub const NOT_RESPONDING: &str = "Not responding";
-/// The prefix of the output that reports that a Slurm node's drain reason was left unchanged,
-/// because this job had not set that reason.
+/// The prefix of the message that is printed when a job leaves a Slurm node's drain reason
+/// unchanged. A job does so if somebody else set that reason.
 pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 
 /// A power request to a BMC.

@@ -27,8 +27,9 @@ pub struct DeviceCredential {
     pub secret: String,
     /// Whether the secret may be used for IPMI.
     pub ipmi: bool,
-    /// The config revision that set the credential. The revision lets the probe process try a
-    /// changed credential after the old credential was denied.
+    /// The configuration revision that set the credential. The probe process does not keep retrying
+    /// a credential that a device has denied. A new revision tells it that the credential has
+    /// changed and may be tried again.
     pub revision: u64,
 }
 

@@ -35,7 +35,8 @@ impl RebootEscalationStep {
                 match status.power.as_deref().map_err(|failure| &failure.why)? {
                     _ if *self == RebootEscalationStep::Cycle => Ok(cycle(Vec::new())),
                     // Use a power cycle instead of a reset. The machine does not respond and has no
-                    // liveness check, so nothing would show whether a reset took effect.
+                    // SSH or port check, so nothing would show whether a reset took effect. A power
+                    // cycle can be confirmed from the power state that the BMC reports.
                     "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
                         Ok(cycle(Vec::new()))
                     }

@@ -80,7 +80,8 @@ impl DeviceRegistry {
     }
 
     /// Builds a registry that contains only the device `name`, because parsing a whole fleet would
-    /// be slow. If no device has exactly this name, all devices are included.
+    /// be slow. If no device has exactly this name, all devices are included, so that a lookup can
+    /// still find an alias or suggest a similar name.
     pub fn from_config_for_device(config: &ConfigTree, name: &str) -> DeviceRegistry {
         let is_own = config.get_by_segments(&["devices", name]).is_some();
         DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
@@ -189,7 +190,8 @@ impl DeviceRegistry {
 }
 
 /// Converts numbers and booleans to strings in fields that require strings, such as `labels: {rack:
-/// 7}`. An advice rule's `with` is skipped, because its job's admission converts those parameters.
+/// 7}`. The field `with` of an advice rule is skipped. It holds the parameters of the job that the
+/// rule recommends, and those are converted when that job is submitted.
 pub fn stringify_scalars(fields: &mut Value) {
     fn stringify_recursively(value: &mut Value) {
         match value {

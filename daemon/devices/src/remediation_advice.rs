@@ -23,7 +23,8 @@ pub struct DeviceStatusRemediationRule {
     /// The entry's name.
     #[serde(skip)]
     pub name: String,
-    /// The conditions of `when`.
+    /// The parsed form of the rule's field `when`: the conditions that a device's status must meet
+    /// for the rule to apply.
     #[serde(skip)]
     pub filter: DeviceStatusRowFilter,
 }

@@ -75,8 +75,9 @@ impl<'a> DeviceRestartTracker<'a> {
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let down_s = self.device.entry.shutdown_timeout_s();
         let up_s = self.device.entry.boot_timeout_s();
-        // Treat a machine that no longer answers SSH as restarting. Escalating to the next restart
-        // method would disturb that restart.
+        // Treat a machine that no longer answers SSH as still restarting. If the restart were
+        // reported as not begun, the job would escalate to a harder restart method and interrupt
+        // it.
         let is_under_way = was_down || !self.is_machine_alive(status);
         let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {

@@ -141,7 +141,8 @@ impl SiteProgramOutputFormat {
     }
 }
 
-/// Parses a number as an `i64`, or else as a float. XML-RPC cannot represent larger integers.
+/// Parses a number as an `i64`, or else as a float. An integer beyond the range of `i64` becomes a
+/// float, because the value may be sent to XML-RPC clients, and XML-RPC has no larger integer type.
 pub fn parse_number(text: &str) -> Option<Value> {
     let integer = text.trim().parse::<i64>().ok().map(Number::from);
     integer.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)

@@ -25,7 +25,8 @@ pub fn is_not_responding(state: &str) -> bool {
     state.contains('*')
 }
 
-/// Whether the node is definitely not drained. It may still have a reason set.
+/// Whether the Slurm node is definitely not drained. Slurm may still show a reason text for such a
+/// node.
 pub fn is_in_service(state: &str) -> bool {
     ["allocated", "completing", "idle", "mixed", "planned", "reserved"]
         .contains(&strip_state_flags(state))
@@ -63,7 +64,8 @@ pub fn parse_drain_job_id(reason: &str) -> Option<&str> {
     parts.all(is_slurms).then_some(job)
 }
 
-/// Whether the reason stems from a restart, so that `resume` may clear it.
+/// Whether a Slurm node's drain reason was caused by a restart of the machine. Such a reason may be
+/// cleared when the node is returned to service.
 pub fn is_restart_drain_reason(reason: &str) -> bool {
     parse_drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
 }

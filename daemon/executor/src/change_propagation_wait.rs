@@ -1,5 +1,6 @@
-//! Decides when a change counts as committed, and how long to wait for nodes.
-//! [`State::change_propagation_status`] determines which nodes count.
+//! Decides how long the master waits for the other nodes to apply a configuration change before it
+//! reports the job as `committed`. [`State::change_propagation_status`] determines the nodes to
+//! wait for.
 
 use crate::LocalLeadershipStatus;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};

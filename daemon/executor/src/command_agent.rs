@@ -1,9 +1,10 @@
 //! The state machine by which a node runs its commands, from reading the command journal to
-//! reporting a result to the log. The state machine does no I/O, so the simulation can run it too.
+//! reporting a result to the raft log. The state machine does no I/O, so the simulation can run it
+//! too.
 //!
-//! The agent follows its node's applied state, regardless of which master wrote a command's intent
-//! entry. The agent waits until the node has applied everything that was committed at startup,
-//! because an older state may show commands as open that were abandoned while the node was down.
+//! The node runs the commands that its copy of the replicated state assigns to it, regardless of
+//! which master requested them. After startup, it first applies everything that was already
+//! committed. An older state may still list commands that were abandoned while the node was down.
 
 use crate::command_result::{CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult};
 use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
@@ -86,9 +87,10 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
         found
     }
 
-    /// Stops tracking a command, unless its job has already ended without the command's result.
-    /// Such a command stays tracked so that it is not examined again, because rereading its journal
-    /// would give the same result.
+    /// Stops tracking a command, unless its job had already ended without the command's result when
+    /// tracking began. The replicated state may keep listing such a command. If it were untracked,
+    /// `track_new_commands` would pick it up again and reread its journal, only to get the same
+    /// result.
     pub fn untrack(&mut self, tracker: &NodeCommandStateMachine<F>) {
         if tracker.command.is_some() {
             self.tracked.remove(&tracker.command_id);
@@ -188,7 +190,8 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
         &self.job_id
     }
 
-    /// The raft term of the command's intent entry, or of the master that abandoned the command.
+    /// The raft term of the log entry that requested the command. If the command's job had already
+    /// ended when tracking began, this is the newest term that the node knew at that time.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -288,8 +291,8 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                 Stage::Report(end)
             }
             // Continue even if barring the command from starting (`Fence`) or stopping it (`Stop`)
-            // failed. The failure is already logged, and the command's journal still determines the
-            // result.
+            // failed. The agent next waits for the command to end, and takes the result from the
+            // command's journal in either case. The failure is already logged.
             (Stage::Fence, _) => Stage::Stop,
             (Stage::Stop, _) => Stage::WaitForEnd,
             (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {

@@ -20,7 +20,8 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "lowercase")]
 pub enum CommandJournalLine<P> {
-    /// The daemon is about to start a shim.
+    /// The daemon is about to start a shim, which is the process that runs and supervises the
+    /// command.
     Intent {
         /// Identifies this attempt. Only the shim that received this nonce may start the program.
         nonce: String,
@@ -172,10 +173,13 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
         self.intent.is_some() && self.ended.is_none() && self.refused.is_none()
     }
 
-    /// The nonce of a start attempt that no shim (the command's supervisor process) has claimed. A
-    /// restarted daemon cancels such an attempt with a `void` line in the journal, because the
-    /// attempt's shim was spawned by the previous daemon. If that shim still starts, it finds the
-    /// `void` line and does not run the program.
+    /// The nonce of a start attempt that no shim (the command's supervisor process) has claimed
+    /// yet.
+    ///
+    /// The previous daemon may have exited before it spawned that shim, and the command would then
+    /// stay in the state `Starting` forever. A restarted daemon therefore withdraws the attempt
+    /// with a `void` line in the journal. If a shim was spawned after all, it finds that line and
+    /// does not run the program.
     pub fn orphaned_attempt_nonce(&self) -> Option<&str> {
         let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
         nonce.filter(|nonce| self.is_attempt_pending(nonce))

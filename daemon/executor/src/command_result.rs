@@ -1,4 +1,5 @@
-//! The result of a command, as the journal, reports and records store it.
+//! The result of an OS command that a job ran on a node. The node's command journal, its reports to
+//! the master and the job's history record all use these types.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::CommandRecord;
@@ -78,7 +79,8 @@ pub struct NodeCommandResult {
     pub output_sha256: Option<String>,
     /// Whether `output` is truncated.
     pub truncated: bool,
-    /// Whether the stored output is in `blobs/`, named by its digest.
+    /// Whether the output was moved to the node's directory `blobs/`, where its file is named by
+    /// its SHA-256. That directory holds the outputs that do not fit in a job's history record.
     pub blob: bool,
     /// The nodes that have a copy of the command's stored output.
     #[serde(default)]

@@ -1,5 +1,7 @@
-//! Deadlines of requests to devices. A node never sends an expired request, so a job can end and
-//! release its locks even if the request's result was lost.
+//! Deadlines of the requests that jobs send to devices through a node. A node never sends an
+//! expired request. Once the deadline has passed, a job can therefore end and release its locks
+//! even if the node never reported a result, without the risk that the request reaches the device
+//! later.
 
 use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;
@@ -9,9 +11,9 @@ use tiebeam_core::live_job::JobNodeCommand;
 /// concurrent commands.
 const REQUESTS_MAX: usize = 128;
 
-/// The time left for a node to send a device request, in microseconds. The caller must pass the
-/// master's state and clock. A node that catches up after a partition applies old log entries as if
-/// they were new, so its own state may not show that the request has expired.
+/// The time left for a node to send a request to a device, in microseconds. The caller must pass
+/// the master's state and clock. The sending node's own state may be out of date: while it catches
+/// up after a partition, old log entries make an expired request look new.
 pub fn remaining_send_time_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open =
         state.jobs.get(&job).and_then(|job| job.unfinished_commands().find(|one| one.key == key));

@@ -1,8 +1,10 @@
-//! Fault injection: a test can skip one step of this crate, to prove that the simulation notices.
+//! Fault injection: a test can skip one step of this crate's logic, to prove that the cluster
+//! simulation detects the resulting bug.
 //!
-//! A driver selects the skipped steps with a type parameter. The daemon uses [`NoFaults`], which
-//! always returns false, so the faults are compiled out. A cargo feature would not work, because
-//! cargo unifies features across the workspace and would enable it in the daemon too.
+//! The program that uses this crate selects the skipped steps with a type parameter. The daemon
+//! passes [`NoFaults`], which skips nothing, so the faults are compiled out. A cargo feature would
+//! not work, because cargo unifies features across the workspace and would enable it in the daemon
+//! too.
 
 /// A step that a test can leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -207,8 +207,9 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
         let declared_s = declaration.declared_deadline_s(state, &self.params);
         let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
-        // The nonce salts the record's hash, which remains after the record is pruned. Without that
-        // salt, a short record could be recovered from its hash by brute force.
+        // Store the call's random nonce in the job's history record even if the job has no secrets.
+        // When a record is pruned, the history keeps the record's hash. Without a random part,
+        // somebody could recover a short pruned record by hashing guesses until one matches.
         let stores_nonce =
             redacted.has_commitment || state.feature_level >= feature_level::RECORDED;
         JobSubmission {
@@ -294,8 +295,9 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
     }
 }
 
-/// The locks of single-entry jobs that are proposed but not yet applied. The replicated state
-/// tracks only the locks of running and waiting jobs.
+/// The locks of jobs that ran without queueing, and whose single raft log entry is proposed but not
+/// yet applied. The replicated state cannot track these locks, because it knows only running and
+/// waiting jobs.
 #[derive(Clone, Debug, Default)]
 pub struct ProposedJobLockReservations {
     locks: HeldJobLockTable,
@@ -358,7 +360,8 @@ pub enum JobConflictRetryDecision {
     Queue,
 }
 
-/// Counts how often a single-entry job was run again because of conflicting changes.
+/// Counts how often a job was run again because a concurrent change invalidated its result. This
+/// applies to jobs that run without queueing and are stored as one raft log entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobReplanCounter(u32);
 

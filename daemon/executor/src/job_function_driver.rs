@@ -16,12 +16,13 @@ use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Kind, Outcome, time::Time};
 
-/// The grace period in microseconds for a job's commands to stop. A node kills a command 10 s after
-/// asking it to terminate, and the job must end within another 2 s.
+/// The grace period in microseconds for a stopped job's commands to end. It is longer than the 10 s
+/// that a node waits between asking a command to terminate and killing it. It is shorter than 12 s,
+/// because the job must end within 2 s of that kill.
 pub const STOP_GRACE_US: u64 = 11_500_000;
-/// The minimum time in microseconds that a job function may run. A master that takes over after the
-/// job's grace period still needs time to collect recorded command results and the reports that
-/// nodes resend.
+/// The minimum time in microseconds that a job function gets to run before it is abandoned. A new
+/// master may take over a job whose deadline and grace period have both passed. That master still
+/// needs time to collect the command results from the log, and those that the nodes resend.
 const RUN_MIN_US: u64 = 2 * REPORT_RETRY_US;
 /// The delay in microseconds before a job's finish is proposed again after a failed proposal.
 const FINISH_RETRY_US: u64 = 50_000;
@@ -30,7 +31,7 @@ const LISTED_COMMANDS_MAX: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobStopReason {
-    /// The job's outcome if it stops.
+    /// The outcome that the job gets when it is stopped for this reason.
     pub outcome: Outcome,
     /// The error message.
     pub text: String,
@@ -67,7 +68,8 @@ pub enum ProposalOutcome<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobDriverAction {
-    /// Run the job function again, against the newest State.
+    /// Run the job function again on the newest replicated state, because a concurrent change
+    /// conflicted with its result.
     Replan,
     /// Propose the job's result again after this many microseconds. The job function need not run
     /// again.
@@ -94,8 +96,9 @@ pub struct JobFunctionDriver<F = NoFaults> {
     executed: Time,
     deadline_us: u64,
     grace_us: u64,
-    /// The time after which the job function is abandoned. Every master computes the same point in
-    /// time.
+    /// The monotonic time at which the master stops waiting for the job function and ends the job
+    /// without it. It derives from the job's replicated deadline, so a change of master does not
+    /// restart the wait.
     abandon_at_us: u64,
     view: Arc<State>,
     attempts: u32,
@@ -214,9 +217,10 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         }
         let live = state.jobs.get(&self.job.sequence);
         if plan.outcome == Outcome::Indeterminate && plan.open.is_empty() {
-            // List the commands whose results are unknown. If all of those results have arrived by
-            // the time this plan's log entry is applied, the state machine decides the job's
-            // outcome again.
+            // Add the names of the commands whose results are still unknown to the job's result.
+            // Those command results may reach the raft log before the job's result does. If all of
+            // them do, the state machine rejects the outcome `Indeterminate` as stale, and the
+            // master decides the outcome again.
             plan.open = unresolved_commands(live).map(|command| command.name.clone()).collect();
         }
         if plan.outcome == Outcome::Ok {
@@ -233,7 +237,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         }
         // Keep a firmware job's indeterminate outcome even if the job was stopped. A BMC keeps
         // writing firmware after a job is cancelled, and only the job function knows whether a
-        // write is in progress.
+        // write is in progress. `deadline_starts_after_queue` is true only for firmware jobs.
         if plan.outcome == Outcome::Indeterminate && self.job.deadline_starts_after_queue() {
             return plan;
         }
@@ -245,9 +249,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
                 JobStopReason::deadline_passed()
             }
-            // The outcome is `Cancelled`, although no user cancelled the job. In this arm, a node
-            // stopped a command because the deadline had passed by the node's own clock. The next
-            // arm handles any other cancelled command or child job.
+            // The job function returned `Cancelled`, although no user cancelled the job, and one of
+            // its commands was cancelled. A node stops a command on its own only when the job's
+            // deadline has passed by that node's clock, so report a missed deadline.
             (None, None, Outcome::Cancelled)
                 if live.is_some_and(|job| job.has_cancelled_command()) =>
             {
@@ -280,8 +284,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         })
     }
 
-    /// Decides the next step after the job's result was proposed. If the result was stale, the job
-    /// function runs again against the state `newest`.
+    /// Decides the next step after the job's result was proposed to raft. If the result was
+    /// rejected because of a conflicting concurrent change, the job function runs again on the
+    /// state `newest`.
     pub fn on_proposal_outcome(
         &mut self,
         outcome: ProposalOutcome<'_>,
@@ -291,14 +296,17 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         match outcome {
             ProposalOutcome::Applied(ApplyResult::Stale) => {
                 self.attempts += 1;
-                // Applying the stale result updated the job's base config revision. Rerun the job
-                // function on that revision, which is the same state that another master would use.
+                // The state machine rejected the result as stale, and assigned the job a newer
+                // config revision. Rerun the job function on exactly that revision. After a
+                // failover, the next master would rerun it on that revision too, and both runs must
+                // request the same commands.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = state_visible_to_job(newest, live.unwrap_or(&self.job));
                 JobDriverAction::Replan
             }
             ProposalOutcome::TooBusy => JobDriverAction::ProposeIn(FINISH_RETRY_US),
-            // A leadership transfer is in progress and may still be aborted.
+            // Raft refused the proposal although this node still leads, so a leadership transfer is
+            // in progress. Retry, because the transfer may still be aborted.
             ProposalOutcome::NotMaster if leadership.is_leader_in(self.term) => {
                 JobDriverAction::ProposeIn(FINISH_RETRY_US)
             }
@@ -310,9 +318,12 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
 }
 
 /// The replicated state that the job function sees. A job that only modifies the configuration sees
-/// the newest configuration. Any other job may already have commands in the log, so it sees the
-/// configuration at its base revision. The base revision is set when the job is scheduled, and
-/// moves forward whenever the job's result is rejected as stale.
+/// the newest configuration. Any other job sees the configuration at its base revision. Such a job
+/// may already have commands in the raft log, and a rerun of its function needs the same
+/// configuration to request the same commands.
+///
+/// The base revision is set when the job is scheduled, and moves forward whenever the job's result
+/// is rejected as stale.
 fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
     let base = job.record.scheduling.base_revision;
     match state.bases.get(&base) {

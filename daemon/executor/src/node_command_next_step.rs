@@ -1,5 +1,7 @@
-//! Decides the next step for a command that a job requests. A command is identified by its key and
-//! digest, and a recorded result is returned at once.
+//! Decides the next step for an OS command that a job wants to run on a node. A command is
+//! identified by its key (a name that is unique within the job) and the digest of its arguments. A
+//! job function runs again after a failover, so the raft log may already have the command's result.
+//! That result is then returned, and the command is not run again.
 
 use crate::LocalLeadershipStatus;
 use crate::job_function_driver::ProposalOutcome;
@@ -26,8 +28,9 @@ pub enum NodeCommandDispatchStep {
     /// for the next action again.
     ProposeIntent,
     /// The command's node is offline, so the caller waits for the node. The log entry that
-    /// authorizes the command's start (the intent entry) is not proposed yet, because with that
-    /// entry the node could start the command at any later time.
+    /// authorizes the command's start (the intent entry) is not proposed yet. Without that entry
+    /// the node cannot start the command, so a job that gives up waiting knows that the command did
+    /// not run.
     AwaitNode,
     /// The wait for the node timed out. The caller records the timeout under this key, so that
     /// later runs of the job function see it too, and then asks for the next action again.
@@ -119,15 +122,17 @@ fn offline_marker_key(key: &str) -> String {
     format!("away/{key}")
 }
 
-/// The value that an earlier run of the job recorded under this key.
+/// The value that the job stored in the raft log under `key`. A job function that runs again, for
+/// example on a new master, reads the value instead of computing a different one.
 pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
 
 /// Returns the key of a command that the log records for this job, but that the job function did
-/// not request in this run. Such a command shows that another daemon version started the job and
-/// that this version cannot continue it. Comparing daemon versions instead would make every long
-/// job indeterminate at an upgrade.
+/// not request in this run. A job function that runs again must repeat its earlier requests. A
+/// missing request therefore shows that another daemon version started the job with different
+/// steps, and that this version cannot continue it. Comparing version numbers instead would be too
+/// strict, because every job that runs during an upgrade would end as indeterminate.
 pub fn find_unrequested_logged_command(
     state: &State,
     job: u64,
@@ -150,8 +155,9 @@ pub enum CommandProposalRetryDecision {
 }
 
 /// Decides what the job function does after proposing a log entry that starts a command (an intent
-/// entry) or records a value. If the proposal's outcome is unknown, the job does not become
-/// indeterminate, because a command runs only after its entry has been applied.
+/// entry) or records a value. If the proposal's outcome is unknown, the job looks for the entry in
+/// the replicated state again, and repeats the proposal if the entry is missing. That is safe,
+/// because a command runs only after its entry has been applied.
 pub fn decide_after_intent_proposal(
     state: &State,
     job: u64,
@@ -172,7 +178,8 @@ pub fn decide_after_intent_proposal(
         ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => {
             CommandProposalRetryDecision::RetryIn(0)
         }
-        // The log is full, or a leadership transfer is in progress and may still be aborted.
+        // Retry while this node still leads. Raft refused the proposal because the log is full, or
+        // because of a leadership transfer that may still be aborted.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
             CommandProposalRetryDecision::RetryIn(PROPOSAL_RETRY_US)
         }

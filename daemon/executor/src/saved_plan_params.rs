@@ -7,8 +7,10 @@ use tiebeam_core::saved_plans::{self, DryRunPlanFingerprint, SavedPlanRef};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
 
-/// Copies the parameters and `confirm_within_s` that the call omits from the dry run's record. The
-/// state machine later checks that the completed call equals the planned one.
+/// Completes a call that applies a saved plan (the result of an earlier dry run). Parameters that
+/// the call omits are copied from the dry run's history record, and so is the option
+/// `confirm_within_s`. The state machine later checks that the completed call equals the dry run's
+/// call.
 ///
 /// # Errors
 /// The record is not a plan for this job, or the call omits a secret parameter.

@@ -1,9 +1,11 @@
-//! The master's scheduler. It decides which of the due jobs to start, time out and mark as
-//! committed.
+//! The master's scheduler. It decides which jobs to start, which to time out, and which to move to
+//! the stage `committed`. A job reaches that stage when the members have applied its config change,
+//! or the wait for them has timed out.
 //!
-//! The scheduler acts only on [`State::due_jobs`], so a takeover after a crash needs no special
-//! handling. The job functions of running jobs are run again, and their recorded command results
-//! are returned at once. The caller performs the scheduler's actions in order.
+//! The scheduler finds its work only in the replicated state ([`State::due_jobs`]), so a new master
+//! needs no special recovery. It runs the job functions of running jobs again, and commands that
+//! have already ended return their recorded results at once. The caller performs the scheduler's
+//! actions in order.
 
 use crate::LocalLeadershipStatus;
 use crate::change_propagation_wait::{self, MemberApplyProgressSource};
@@ -16,12 +18,14 @@ use tiebeam_core::raft_proposal::{
 };
 use tiebeam_proto::time::Time;
 
-/// The scheduler's wakeup interval while a config change waits to be marked as committed, in
-/// microseconds. It is also the delay before the next scan after overdue jobs were found.
+/// The scheduler's wakeup interval while it waits for the members to apply a job's config change,
+/// in microseconds. It is also the delay before the next scan for overdue jobs, if the last scan
+/// found any.
 const COMMIT_EVERY_US: u64 = 20_000;
 /// The scheduler also polls at this interval, in microseconds, for the deadlines of waiting jobs.
 pub const POLL_INTERVAL_US: u64 = 1_000_000;
-/// The maximum number of jobs that one entry marks as committed.
+/// The maximum number of jobs that one log entry moves to the stage `committed`, which ends the
+/// wait for the members to apply a job's config change.
 const COMMITTED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +51,8 @@ pub enum JobSchedulerAction {
     Schedule(u64),
     /// Runs the job's function.
     Run(u64),
-    /// Proposes that the changes of these jobs are committed.
+    /// Proposes to move these jobs to the stage `committed`, because the wait for the members to
+    /// apply their config changes is over. This stage is not raft's commit.
     MarkCommitted {
         jobs: Vec<u64>,
         /// The nodes that have and have not applied the changes.
@@ -82,8 +87,9 @@ impl JobSchedulerAction {
 /// The time of the scheduler's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextSchedulerWakeup {
-    /// Wake up after this many microseconds and not earlier. The delay lets one log entry mark many
-    /// jobs as committed.
+    /// Wake up after this many microseconds, even if work becomes due earlier. The delay collects
+    /// the jobs whose config changes have reached the members, so that one log entry can mark them
+    /// all as `committed`.
     After(u64),
     /// Run the scheduler again when work becomes due or the leadership changes, and at the latest
     /// after this many microseconds.
@@ -104,7 +110,8 @@ pub struct Scheduler<F = NoFaults> {
     faults: F,
     /// Jobs whose function runs in this process.
     running: BTreeSet<u64>,
-    /// The time at which this master first saw each uncommitted change, by job.
+    /// For each job whose config change is still propagating to the members, the time at which this
+    /// master began to wait for them.
     first_seen_us: BTreeMap<u64, u64>,
     /// The time of the next check of the waiting jobs' deadlines.
     next_check_us: u64,

@@ -71,8 +71,9 @@ pub(super) async fn handle_request(
         request_body::discard_up_to(&mut body.incoming, usize::MAX).await;
     }
     let mut response = render_reply(parts, reply);
-    // Forbid MIME sniffing. The web console shares this origin, so a browser must never render an
-    // uploaded file as a page.
+    // Forbid MIME sniffing, so that a browser never renders an uploaded file as a page. Such a page
+    // would have the same origin as the web console, and its scripts could use the console's
+    // session.
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

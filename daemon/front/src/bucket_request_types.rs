@@ -31,7 +31,8 @@ pub struct IncomingFileBucketHttpRequest {
     pub credentials: Option<RequestCredentials>,
     /// The scheme of the `Authorization` header, for the job's history record.
     pub scheme: Option<&'static str>,
-    /// Whether the request came to `files.listen`.
+    /// Whether the request arrived on the separate port that serves only the file buckets (the
+    /// setting `files.listen`).
     pub is_bucketfs_port: bool,
     /// The call context for the job that the request starts. Its `caller` is unset, because the
     /// credentials have not been verified yet.

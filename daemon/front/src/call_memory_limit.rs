@@ -1,9 +1,11 @@
-//! Limits the memory held by large open calls, and by their responses until they are sent.
+//! Limits the memory held by large RPC calls in progress, and by their responses until they are
+//! sent.
 //!
 //! A call may wait for minutes, a short batch can request a hundred large responses, and a client
-//! need not read them. Calls and responses are therefore counted per user. A user over the limit
-//! can start no further call and gets no further large response to a read. The response to a change
-//! is never dropped.
+//! need not read them. The bytes of calls and responses are therefore counted per user. A user over
+//! the limit cannot start another call, and gets an error in place of a large response to a
+//! read-only call. A call that changes something always gets its response, because it cannot safely
+//! be repeated.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

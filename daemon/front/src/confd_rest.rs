@@ -12,7 +12,8 @@ use http::StatusCode;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-/// The keys that a `kwargs` object may hold beside `params`.
+/// The call options that a request may give beside the job's `params`. Together they form the
+/// `kwargs` argument of `job_start` and `job_exec`.
 const KWARGS: [&str; 11] = [
     "dry_run",
     "volatile",
@@ -68,8 +69,8 @@ fn parse_plain_json_request(value: Value) -> Result<(String, Params), RpcError> 
     let mut list = vec![job];
     match given {
         Some(kwargs) if matches!(method.as_str(), "job_start" | "job_exec") => list.push(kwargs),
-        // The other methods take only a job's name. Refuse their `params` only if it is a non-empty
-        // object, because clients send an empty one.
+        // Methods other than `job_start` and `job_exec` take a job's name and no `params`. An empty
+        // `params` object is tolerated, because some clients always send one.
         Some(Value::Object(map)) if !map.is_empty() => {
             let error = RpcError::new(
                 ErrorCode::InvalidArguments,

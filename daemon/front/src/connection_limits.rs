@@ -20,8 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// some clients that occupy a slot until they are rejected.
 const PEER_RESERVE_MAX: usize = 128;
 
-/// The limit on client connections. It leaves three eighths of the file descriptor limit to the
-/// node, because the log must always be able to open its next segment.
+/// The limit on client connections. Clients may use at most five eighths of the process's file
+/// descriptors. The rest is reserved, because the raft log must always be able to open its next
+/// segment file.
 fn connections_max() -> usize {
     let (files, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((u64::MAX, u64::MAX));
     usize::try_from(files / 8 * 5).map_or(CONNECTIONS_MAX, |most| most.min(CONNECTIONS_MAX))
@@ -102,8 +103,9 @@ impl ApiConnectionLimiter {
         Arc::clone(&self.connections).try_acquire_owned().ok()
     }
 
-    /// Acquires a reserve permit, for use when the connection limit is reached. The connection must
-    /// then identify as a cluster peer at once.
+    /// Acquires one of the extra connection permits that are kept for other cluster nodes once the
+    /// connection limit is reached. The connection is rejected unless its TLS handshake identifies
+    /// it as coming from a node.
     pub fn try_acquire_peer_only_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.peer_reserve).try_acquire_owned().ok()
     }

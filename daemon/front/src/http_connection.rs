@@ -95,8 +95,8 @@ pub enum HttpConnectionEndpointScope {
     Metrics,
     /// Only the buckets, without the prefix `/files` (`files.listen`).
     BucketFs,
-    /// Only `POST /join`. A joining node has no certificate yet, so it gets this restricted role
-    /// when client certificates are required.
+    /// Only `POST /join`. A joining node has no certificate yet, so it may connect without one even
+    /// if client certificates are required. Its connection is then restricted to this endpoint.
     Join,
 }
 
@@ -130,9 +130,9 @@ pub struct AcceptedHttpConnection {
 
 /// Serves requests until either side closes the connection.
 ///
-/// Half-closed connections are not supported, so hyper drops a request when the client's stream
-/// ends. Otherwise a client that dies during `job_wait` would count against the limit on waiting
-/// calls for minutes.
+/// If the client closes its sending side, hyper treats the client as gone and drops its open
+/// request. Otherwise the long `job_wait` call of a dead client would keep running for minutes, and
+/// would count against the limit on concurrent waiting calls.
 pub async fn serve_connection<S>(
     stream: S,
     version: HttpVersion,
@@ -177,7 +177,8 @@ fn hyper_server_builder(version: HttpVersion) -> Builder<TokioExecutor> {
         HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
         HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
-    // `ConnectionIdleTracker` enforces the header timeout instead, and pauses it between requests.
+    // Disable hyper's header timeout, because it also runs between requests and would close idle
+    // connections. `ConnectionIdleTracker` enforces that timeout instead.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

@@ -158,9 +158,9 @@ pub fn from_metrics_text(text: String, open: bool) -> HttpResponse {
     with_body(StatusCode::OK, content_type, text.into_bytes())
 }
 
-/// Builds a 401 response for wrong or missing credentials. `basic` is the Basic challenge. It is
-/// `None` for a browser's `fetch`, because the browser would prompt for a password on behalf of
-/// whatever page is open.
+/// Builds a 401 response for wrong or missing credentials. `basic` is the Basic challenge, and is
+/// `None` if a web page's script sent the request. A Basic challenge makes the browser show its
+/// password dialog, and no page should be able to trigger that.
 pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
     let mut answer = text(StatusCode::UNAUTHORIZED, "login required");
     let headers = answer.headers_mut();
@@ -211,8 +211,9 @@ pub fn unavailable(line: &str) -> HttpResponse {
     answer
 }
 
-/// 405 with the allowed methods. A call that arrives as GET was usually a POST that the client
-/// converted when following a redirect.
+/// Builds a 405 response that lists the allowed methods. For a POST-only endpoint, the message also
+/// explains a common cause: a client that follows the redirect to the master may turn its POST into
+/// a GET.
 pub fn method_not_allowed(allowed: &'static str) -> HttpResponse {
     let line = match allowed {
         "POST" => {

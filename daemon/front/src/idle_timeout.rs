@@ -6,8 +6,8 @@
 //! itself.
 //!
 //! Writing response bytes counts as activity. A slow reader therefore gets the full response, and a
-//! client that stops reading becomes idle. `http_connection` creates one `ConnectionIdleTracker` per
-//! connection.
+//! client that stops reading becomes idle. `http_connection` creates one `ConnectionIdleTracker`
+//! per connection.
 
 use std::io;
 use std::pin::Pin;

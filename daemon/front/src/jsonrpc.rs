@@ -1,8 +1,9 @@
 //! JSON-RPC 2.0: parses requests and batches, and returns the responses in the order of the calls.
 //!
-//! Implementations differ on the following rules. An id may be a string, any number or null, and is
-//! echoed unchanged. A call without `id` is a notification, which runs but gets no response. The
-//! calls of a batch run concurrently. A batch over the size limit is refused entirely.
+//! JSON-RPC servers differ in some details, and this one behaves as follows. An id may be a string,
+//! any number or null, and is echoed unchanged. A call without `id` is a notification, which runs
+//! but gets no response. The calls of a batch run concurrently. A batch over the size limit is
+//! refused entirely.
 //!
 //! The HTTP and WebSocket handlers both use this module, and differ in how they run a single call.
 
@@ -41,7 +42,8 @@ pub struct CombinedJsonRpcResponse {
     /// The JSON text.
     pub json: Option<String>,
     /// The error code, if every call (including notifications) failed with the same code. The
-    /// server needs this because it may redirect a batch only if none of the calls has run.
+    /// server redirects a batch to the master only if that code is `NoMaster`. Otherwise some calls
+    /// may have run, and the client would repeat them.
     pub common_error: Option<ErrorCode>,
 }
 
@@ -101,7 +103,8 @@ pub fn parse_call(value: Value) -> JsonRpcCall {
         }
     };
     let call = extract_method_and_params(call);
-    // An invalid call is not a notification, so it gets a response with the id null.
+    // An invalid call always gets an error response, even if it has no id and so looks like a
+    // notification. The response then has the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
     JsonRpcCall { id, call }
 }

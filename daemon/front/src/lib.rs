@@ -7,9 +7,9 @@
 //! checks `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body`
 //! selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in
 //! `websocket`, `api_v1`, `bucket_endpoint` and `status_endpoints`. `rpc_dispatch` and
-//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request_metadata` collects
-//! the details for the call's record, and `http_response` builds the response. `graceful_shutdown`
-//! stops the server.
+//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request_audit_details`
+//! collects the details for the call's record, and `http_response` builds the response.
+//! `graceful_shutdown` stops the server.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
@@ -184,8 +184,8 @@ impl ApiServer {
         }
     }
 
-    /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Like the
-    /// other `serve_` methods, this must be called inside a tokio runtime.
+    /// Serves clients on `listener` over TLS. The configuration in `tls` may be replaced at any
+    /// time. Like the other `serve_` methods, this must be called inside a tokio runtime.
     pub fn serve_tls(
         &self,
         listener: TcpListener,

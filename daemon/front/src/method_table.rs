@@ -1,8 +1,9 @@
 //! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
 //! Every method is registered once, with a closure that invokes
-//! `RpcDispatchContext::dispatch_rpc_call`. A call's context and parsed arguments travel in jsonrpsee's
-//! `Extensions`, which avoids serializing and parsing them again. jsonrpsee writes the response.
+//! `RpcDispatchContext::dispatch_rpc_call`. A call's context and parsed arguments travel in
+//! jsonrpsee's `Extensions`, which avoids serializing and parsing them again. jsonrpsee writes the
+//! response.
 //!
 //! This layer hides jsonrpsee's limitations from clients. Its ids can only be strings, null or
 //! non-negative integers, so other ids get a placeholder and the envelope is rewritten afterwards.

@@ -55,8 +55,9 @@ pub fn check_origin(
     let named = parts.uri.authority().map(Authority::as_str).or_else(|| header("host"));
     let foreign_site = site.is_some_and(|site| site != "none" && site != "same-origin")
         && !is_browser_navigation(parts);
-    // Some WebSocket libraries send the server's own address as `Origin`. That is safe to allow,
-    // because no page at that origin runs untrusted scripts.
+    // Some WebSocket libraries send this server's own address as `Origin`. Allow it. A browser
+    // sends that origin only for pages that this server delivered, and those run no untrusted
+    // scripts.
     let is_own = |origin: &str| {
         let own = origin.strip_prefix("https://");
         own.is_some_and(|own| named.is_some_and(|host| own.eq_ignore_ascii_case(host)))
@@ -67,8 +68,9 @@ pub fn check_origin(
         return Err(OriginOrHostHeaderError::Origin);
     }
     match named {
-        // Accept a request without a host. Load balancers send such HTTP/1.0 probes, and browsers
-        // always send the host.
+        // Accept a request without a `Host` header, which load balancers send as HTTP/1.0 health
+        // probes. The host check guards against DNS rebinding in browsers, and browsers always send
+        // that header.
         None => Ok(()),
         Some(_) if !check_host => Ok(()),
         Some(named) => match named.parse::<Authority>() {

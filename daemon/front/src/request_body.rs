@@ -138,6 +138,7 @@ pub(crate) async fn discard_up_to(body: &mut Incoming, bytes_max: usize) {
             }
         }
     };
-    // The response goes out next, whether the body was drained or timed out.
+    // Ignore a timeout. The caller sends its response even if the request body was not fully
+    // drained.
     let _ended = tokio::time::timeout(DRAIN_TIME_MAX, draining).await;
 }

@@ -1,8 +1,8 @@
 //! Extracts a request's credentials: `Authorization`, else the client certificate, else the
 //! socket's peer.
 //!
-//! Nothing is verified here; [`super::service_trait::DaemonApiService::login`] does that. A header
-//! that cannot be parsed counts as wrong credentials rather than missing ones.
+//! Nothing is verified here; [`super::service_trait::CallerAuthenticator::login`] does that. A
+//! header that cannot be parsed counts as wrong credentials rather than missing ones.
 //! [`basic_challenge_response`] tells a refused client how to log in.
 
 use super::http_connection::HttpClientTransportIdentity;
@@ -32,8 +32,8 @@ pub fn extract_credentials(
     peer: &HttpClientTransportIdentity,
 ) -> HttpCredentialParseResult {
     if let HttpClientTransportIdentity::Unix { uid, pid } = peer {
-        // The kernel identifies a unix peer. Ignore the header, which could only impersonate
-        // another user.
+        // On the unix socket, the kernel reports the client's user id. Ignore any `Authorization`
+        // header, so that the client cannot act as a different user.
         return HttpCredentialParseResult::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {

@@ -343,9 +343,10 @@ async fn handle_rpc(
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
     let credentials = match claim {
-        // If TLS requires client certificates, even a caller who logs in by password must present
-        // one. For a login call, therefore ignore a certificate that names no cluster user or node,
-        // and let the call's arguments authenticate the caller.
+        // Ignore the client certificate of a login call if it names no cluster user or node, and
+        // let the call's arguments authenticate the caller. Such a certificate may be present only
+        // because the TLS settings require one from every client, even from one that logs in by
+        // password.
         HttpCredentialParseResult::Login(RequestCredentials::Certificate(own))
             if message.is_login_exempt_call() && lacks_cluster_identity_uri(&own) =>
         {
@@ -437,8 +438,9 @@ async fn run_rpc_message(
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     context.charge_response_memory(answer.body_mut());
     match common_error {
-        // Nothing was proposed, so a redirect is safe. The master may have changed while the call
-        // was being checked.
+        // This node may have lost its leadership after the earlier routing check. `NoMaster`
+        // guarantees that the call proposed nothing to raft, so the client can safely repeat it on
+        // the new master.
         Some(ErrorCode::NoMaster) => {
             redirect_if_master_required(connection, parts, RpcMethodPlacement::Master, "https")
                 .unwrap_or_else(http_response::no_master)

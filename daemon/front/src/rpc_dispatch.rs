@@ -1,8 +1,8 @@
 //! Dispatches one call of any protocol to a built-in method or to the service.
 //!
-//! [`RpcDispatchContext`] holds the state that the calls of one request share. The built-in methods are
-//! XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state, so
-//! every node handles them. A panic in a call fails only that call.
+//! [`RpcDispatchContext`] holds the state that the calls of one request share. The built-in methods
+//! are XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state,
+//! so every node handles them. A panic in a call fails only that call.
 
 use super::ApiServerSharedState;
 use super::call_memory_limit::RpcMemoryQuotaGuard;
@@ -160,8 +160,9 @@ impl RpcDispatchContext {
         let answer = catch_panic(method, calling).await?;
         drop(parameters);
         let bytes = weight(&answer);
-        // Check the user's memory limit again now that the response's size is known. All calls of a
-        // batch pass the first check before any of their responses is counted.
+        // Check the user's memory limit again before keeping a large response. The check at the
+        // start of the call is not enough: the calls of a batch run concurrently, so they all pass
+        // it before any of their responses is counted.
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
             open_calls.check_user_limit(self.user_name())?;
         }

@@ -77,7 +77,8 @@ pub struct AuthenticatedCaller {
     /// The token's expiry, if a token was used, in microseconds of cluster time. That clock is the
     /// same on every node and never jumps.
     pub expires_us: Option<u64>,
-    /// The revision of the user's credentials in the replicated state when the login was verified.
+    /// The revision of the user's credentials when the login was verified. A comparison with the
+    /// current revision shows whether the credentials have changed since.
     pub credential_revision: u64,
 }
 
@@ -96,8 +97,8 @@ impl AuthenticatedCaller {
     }
 }
 
-/// The contents of a client certificate whose chain is verified. [`DaemonApiService::login`] maps
-/// it to a user, and a node's certificate maps to none.
+/// The contents of a client certificate whose chain is verified. [`CallerAuthenticator::login`]
+/// maps it to a user, and a node's certificate maps to none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientCertificate {
     /// The subject, as in `CN=alice, O=example`.
@@ -127,7 +128,8 @@ pub enum RequestCredentials {
     Session {
         /// The session token from the cookie.
         token: Zeroizing<String>,
-        /// The key that the console page holds. The token is valid only together with this key.
+        /// A secret that the web console's page sends in a header with each request. The session
+        /// token in the cookie is valid only together with this key.
         key: Zeroizing<String>,
     },
     /// A client certificate whose chain was verified, on a request without `Authorization`.
@@ -241,12 +243,12 @@ pub struct MasterHostAndName {
 /// A subscriber's events, pulled one by one.
 ///
 /// The API server pulls the next event only after handing the previous one to the connection, so a
-/// slow subscriber costs no memory here. A stream that has fallen behind the retained window yields
-/// `{"gap": {"from", "to"}}` and continues. It ends when the subscriber has no right to any further
-/// event.
+/// slow subscriber costs no memory here. If the daemon has already discarded events that the
+/// subscriber has not read, the stream yields `{"gap": {"from", "to"}}` and continues. The stream
+/// ends when the subscriber has no right to any further event.
 pub type SubscriberEventStream = BoxStream<'static, Value>;
 
-/// The daemon's interface to the front.
+/// The operations that the daemon provides to its API server: logins, RPC methods and node status.
 ///
 /// Futures may be dropped at any await point when the client disconnects. The implementation must
 /// therefore propose or spawn any work that must not be lost. A panic in [`DaemonApiService::call`]
@@ -262,12 +264,14 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn forwards_to_master(&self) -> bool {
         false
     }
-    /// Whether the service accepts calls for forwarding even while there is no master. Such a call
-    /// waits briefly for a master to be elected.
+    /// Whether a call that needs the master is passed to the daemon even while no master is known,
+    /// instead of getting HTTP 503 at once. The daemon then waits briefly for an election, and
+    /// forwards the call to the new master.
     fn accepts_calls_without_master(&self) -> bool {
         false
     }
-    /// Whether this node handles the call locally because there is currently no master.
+    /// Whether there is currently no master, and the call is one of the few history queries that
+    /// this node then answers from its own data.
     fn can_answer_without_master(&self, _method: &str, _params: &Params) -> bool {
         false
     }

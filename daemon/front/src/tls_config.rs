@@ -19,8 +19,10 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 pub const ALPN_PEER: &[u8] = b"tiebeam-peer/1";
 /// ALPN of HTTP/2.
 pub const ALPN_H2: &[u8] = b"h2";
-/// ALPN of a joining node. It selects HTTP/1.1 with the node's own certificate, regardless of the
-/// one served to clients, so that the joiner can check the CA fingerprint in its token.
+/// The ALPN protocol name that a node sends when it asks to join the cluster. The server then
+/// speaks HTTP/1.1 and presents its node certificate, even if another certificate is configured for
+/// clients. The joining node can thus verify the server against the cluster CA's fingerprint in its
+/// join token.
 pub const ALPN_JOIN: &[u8] = b"tiebeam-join/1";
 /// ALPN of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
@@ -123,8 +125,9 @@ impl ClientListenerTlsConfig {
         self.required.load(Ordering::Relaxed)
     }
 
-    /// The TLS configuration for the next handshake. If `joins` is set, the configuration for
-    /// joining nodes is preferred.
+    /// The TLS configuration for the next handshake. `joins` means that the client is a node that
+    /// asks to join the cluster. Such a node gets the separate configuration for joining, if one is
+    /// set.
     pub fn current_config(&self, joins: bool) -> Arc<ServerConfig> {
         let joining = joins.then(|| self.joining.load_full()).flatten();
         joining.unwrap_or_else(|| self.config.load_full())

@@ -56,8 +56,8 @@ pub enum ApiTlsHandshakeError {
 }
 
 impl ApiTlsHandshakeError {
-    /// Whether the client's certificate was refused. That is logged, because TLS gives the client
-    /// no reason.
+    /// Whether the handshake failed because the client's certificate is invalid. The listener logs
+    /// the cause of such a failure, because the client receives only a TLS alert without details.
     pub fn is_refused_certificate(&self) -> bool {
         let ApiTlsHandshakeError::Tls(error) = self else { return false };
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
@@ -107,8 +107,8 @@ pub async fn accept_tls_connection(
     has_permit: bool,
 ) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
     let negotiation = async {
-        // Wait for the first byte without a handshake permit, so that silent connections do not
-        // block active ones.
+        // Wait for the client's first byte before taking one of the permits that limit concurrent
+        // handshakes. Otherwise connections that send nothing could hold all of those permits.
         let mut first = [0];
         match stream.peek(&mut first).await.map_err(ApiTlsHandshakeError::Stream)? {
             0 => return Err(ApiTlsHandshakeError::Disconnected),
@@ -120,9 +120,10 @@ pub async fn accept_tls_connection(
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
         let hello = hello.await.map_err(ApiTlsHandshakeError::Tls)?;
-        // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
-        // The resulting `no_application_protocol` alert tells the peer that this port accepts no
-        // peers.
+        // Hand a connection from another cluster node to the handler for such connections. If this
+        // listener has no handler, continue with the TLS configuration for clients, which does not
+        // offer the node-to-node ALPN protocol. The other node then gets the alert
+        // `no_application_protocol`, and learns that this port does not accept nodes.
         match shared.peers.get().filter(|_| scope == HttpConnectionEndpointScope::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
@@ -160,7 +161,9 @@ async fn complete_handshake(
         Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
         _ => HttpVersion::Http1,
     };
-    // A joining node is asked for no certificate, so its connection must not serve client calls.
+    // A handshake with the ALPN protocol for joining nodes asks for no client certificate. If
+    // clients must present one, restrict such a connection to joining. Otherwise any client could
+    // avoid the certificate check by offering that protocol.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
             HttpConnectionEndpointScope::Join

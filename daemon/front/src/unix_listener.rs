@@ -56,7 +56,8 @@ pub fn bind(path: &Path) -> Result<UnixListener, UnixSocketBindError> {
     if let Ok(Some(group)) = Group::from_name(GROUP)
         && let Err(error) = chown(path, None, Some(group.gid))
     {
-        // The daemon is neither root nor in the group, so only the owner can use the socket.
+        // `chown` fails if the daemon is neither root nor a member of the group `tiebeam`. The
+        // socket still works, but that group gets no access to it.
         tracing::info!(%error, "the socket's group stays as it is");
     }
     Ok(listener)

@@ -48,8 +48,8 @@ use tokio_util::sync::CancellationToken;
 const CALLS_MAX: usize = 64;
 /// Maximum number of subscriptions per session. The web console uses one per view.
 const SUBSCRIPTIONS_MAX: u32 = 32;
-/// Capacity of the outgoing queue. When it is full, events stay in their stream and calls wait to
-/// send their response.
+/// The number of messages that may wait to be sent on one WebSocket. While the queue is full,
+/// subscriptions fetch no further events and calls wait to send their responses.
 const OUTBOX_CAPACITY: usize = 64;
 /// The interval of WebSocket pings.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -170,9 +170,9 @@ async fn serve_websocket(
         }
         WebSocketCloseReason::Refused => {
             let answering = async { while calls.join_next().await.is_some() {} };
-            // Abort the calls that are still running after the timeout. The session is closing
-            // because the login was revoked or a message was too large, so the caller may no longer
-            // wait for them.
+            // Give the running calls a limited time to respond, and then abort them. The login was
+            // revoked or a message was too large, so the client must not keep the session open with
+            // a slow call.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
         WebSocketCloseReason::Disconnected => {}

@@ -107,8 +107,9 @@ impl CommandJournalDir {
         self.folder.join("shim")
     }
 
-    /// Reads the summary without locking, so the result may already be stale. Make decisions only
-    /// under [`LockedCommandJournal::lock`].
+    /// Reads the command's journal and summarizes its state. This takes no lock, so the result may
+    /// already be stale. Code that acts on the state must read it through
+    /// [`LockedCommandJournal::lock`] instead.
     pub fn read_summary(&self) -> Result<JournalSummary, CommandRunnerError> {
         let path = self.journal_path();
         match File::open(&path) {

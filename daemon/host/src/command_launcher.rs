@@ -38,8 +38,9 @@ const OOM_SCORE_ADJUST: &str = "500";
 pub(crate) fn exec_or_report_error(dir: &CommandJournalDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim_supervisor::close_inherited_fds();
-    // The shim preallocated this file with a blank line, so writing the error needs no new disk
-    // space.
+    // Open the file for a launch error without truncating it. The shim (the command's supervisor
+    // process) has written a blank line to it, so a disk block is already allocated even if the
+    // disk is now full.
     let Ok(mut error_file) = OpenOptions::new().write(true).open(dir.launch_error_path()) else {
         return ExitCode::from(EXIT_LAUNCH_FAILED);
     };
@@ -57,7 +58,8 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     SigSet::empty().thread_set_mask().map_err(error_context("the signal mask"))?;
     setsid().map_err(error_context("setsid"))?;
     if let Some(cgroup) = &launch.cgroup {
-        // If joining the cgroup fails, the shim finds the processes by ancestry.
+        // Ignore a failure to join the cgroup. The shim (the command's supervisor process) can
+        // still find the command's processes, because they are its descendants.
         let _ = fs::write(cgroup.join("cgroup.procs"), "0");
     }
     // Enable transparent huge pages again. The daemon disables them for itself, but programs such

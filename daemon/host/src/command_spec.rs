@@ -141,11 +141,11 @@ pub struct CommandStartRequest {
     pub job: String,
     /// The command's key, which identifies it within the job.
     pub key: String,
-    /// The epoch of the master that requested the command. The journal stores it for information
-    /// only.
+    /// The raft term in which the master authorized the command's start. The journal stores it for
+    /// information only.
     pub epoch: u64,
-    /// The digest of the command's arguments, from its intent entry in the log. Reusing a key with
-    /// a different digest is an error.
+    /// The digest of the command's arguments, from the raft log entry that requested the command.
+    /// Starting the same job and key again with a different digest is an error.
     pub digest: String,
     pub origin: CommandProgramOrigin,
     pub spec: ProcessSpawnSpec,
@@ -186,8 +186,9 @@ pub(crate) struct CommandSupervisorRequest {
     pub grace_us: u64,
     pub output_bytes_max: u64,
     pub secrets: Vec<String>,
-    /// Whether standard input is redacted from the output. A running daemon that is older than the
-    /// binary on disk may omit this field.
+    /// Whether standard input is redacted from the output. The field may be missing during an
+    /// upgrade, when the old daemon is still running but starts the supervisor process from the new
+    /// binary on disk.
     #[serde(default)]
     pub stdin_is_secret: bool,
     /// Whether processes that outlive the program are left running. An older daemon may omit this

@@ -1,8 +1,9 @@
 //! Determines a command's state by comparing its journal with the live processes.
 //!
-//! If a shim has exited without recording a result, this module kills its leftover processes and
-//! records the loss in the journal. It also moves large outputs to the blob store. The host calls
-//! it for every status query. It starts no process.
+//! If a shim (the command's supervisor process) has exited without recording a result, this module
+//! kills its leftover processes and records the loss in the journal. The module also moves large
+//! outputs to the blob store. `LocalCommandRunner` calls it for every status query. It starts no
+//! process.
 
 use super::{
     CommandOutcomeKind, CommandRunnerError, LocalCommandRunnerInner, NodeCommandProcessState,
@@ -34,7 +35,9 @@ pub(super) fn resolve_command_state(
     if let Some(state) = state_from_journal(inner, dir, &summary)? {
         return Ok(state);
     }
-    // The shim is gone, so its last writes are visible. Read the journal again under the lock.
+    // The shim (the command's supervisor process) has exited, but it may have written its result
+    // just after the read above. Read the journal again, under the lock, before recording the
+    // result as lost.
     let mut journal = LockedCommandJournal::lock(dir)?;
     if let Some(state) = state_from_journal(inner, dir, &journal.summary)? {
         return Ok(state);
@@ -115,8 +118,10 @@ pub(super) fn build_indeterminate_result(
     })
 }
 
-/// Marks a start attempt as void in the journal if no shim (the command's supervisor process) has
-/// claimed the attempt. Call this only for attempts that were made before this daemon started.
+/// Records in the journal that an attempt to start the command was abandoned, unless a shim (the
+/// command's supervisor process) has already taken the attempt over. Call this only for attempts by
+/// an earlier daemon process, because this process may still be starting the shim for one of its
+/// own.
 pub(super) fn void_orphaned_attempt(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
@@ -131,7 +136,8 @@ pub(super) fn void_orphaned_attempt(dir: &CommandJournalDir) -> Result<(), Comma
     }
 }
 
-/// Builds the command's result with an excerpt of its output. A long output becomes a blob.
+/// Builds the command's result with an excerpt of its output. If the excerpt is incomplete, the
+/// full output is moved to the node's content-addressed blob store.
 fn build_command_result(
     inner: &LocalCommandRunnerInner,
     dir: &CommandJournalDir,
@@ -182,8 +188,9 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
     }
 }
 
-/// Moves an output that does not fit in the record to the blob store. Returns its path and whether
-/// it is a blob. The shim has already synced the file. Idempotent.
+/// Moves a command's output file to the blob store, for an output that the job's history record
+/// cannot hold in full. Returns the file's path and whether the file is now in the blob store. The
+/// shim (the command's supervisor process) has already synced the file. The call is idempotent.
 fn move_output_to_blobs(
     inner: &LocalCommandRunnerInner,
     dir: &CommandJournalDir,

@@ -212,7 +212,8 @@ impl NodeCommandPolicy {
         let refused =
             |reason: String| CommandRunnerError::NotAllowed { setting: "exec.users", reason };
         if origin == CommandProgramOrigin::Caller {
-            // Also check the uid, because an alias of uid 0 is still root.
+            // The user's name must be listed in `exec.users`. A user with uid 0 has root's rights
+            // under any name, so for such a user `root` must be listed too.
             let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
             if !is_listed(&user.name) || (user.uid.is_root() && !is_listed("root")) {
                 return Err(refused(format!("this node runs no commands as {}", user.name)));

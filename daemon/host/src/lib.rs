@@ -72,15 +72,16 @@ use zeroize::Zeroizing;
 
 /// Maximum number of concurrent commands on a node. Each costs a shim, a program and two pipes.
 pub const COMMANDS_MAX: usize = 256;
-/// Retention time of an archived job's journals, in microseconds.
+/// The time for which a job's command journals are kept after the ended job was moved from the
+/// replicated state to the history, in microseconds.
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
 /// Maximum number of bytes that one [`LocalCommandRunner::read_output_from`] returns.
 pub const TAIL_BYTES: usize = 64 << 10;
 /// Interval for polling a command while its supervising shim process has not started the program
 /// yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Delay before retrying the journal write that withdraws a command's start attempt, if the disk
-/// was full.
+/// The delay before another try to record in a command's journal that an attempt to start the
+/// command was abandoned. That write fails while the disk is full.
 const VOID_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A command that the journal held when the daemon started.
@@ -90,8 +91,8 @@ pub struct RecoveredCommand {
     pub job: String,
     /// The command's key within the job.
     pub key: String,
-    /// The epoch of the master that requested the command, or 0 if the journal has no `intent`
-    /// line.
+    /// The raft term in which the master authorized the command's start, or 0 if the journal
+    /// records no attempt to start the command.
     pub epoch: u64,
     /// The command's state at startup.
     pub state: RecoveredCommandState,
@@ -158,7 +159,8 @@ impl LocalCommandRunner {
         shim: PathBuf,
         policy: NodeCommandPolicy,
     ) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), CommandRunnerError> {
-        // Use an absolute path, because the shim has a different working directory.
+        // Make the data directory's path absolute. Paths below it are passed to each command's
+        // supervisor process, which has a different working directory.
         let data = &std::path::absolute(data)
             .map_err(CommandRunnerError::wrap_file_error("resolve", data))?;
         let inner = LocalCommandRunnerInner {
@@ -178,7 +180,7 @@ impl LocalCommandRunner {
         Ok((LocalCommandRunner { inner: Arc::new(inner) }, found))
     }
 
-    /// The store of full outputs that do not fit in records.
+    /// The store for command outputs that a job's history record cannot hold in full.
     pub fn blobs(&self) -> &CommandOutputBlobStore {
         &self.inner.blobs
     }
@@ -259,8 +261,10 @@ impl LocalCommandRunner {
     }
 
     /// Returns a command's state, and detects whether its shim (supervisor process) has vanished.
-    /// If an earlier daemon left a start attempt unfinished, no shim will complete the attempt.
-    /// This method then waits until the disk has room to mark the attempt as void in the journal.
+    ///
+    /// If an earlier daemon process exited while starting the command, the journal must first
+    /// record that start attempt as abandoned. Otherwise the command could appear to be starting
+    /// forever. That write fails on a full disk, so this method retries until it succeeds.
     pub async fn status(
         &self,
         job: &str,
@@ -333,7 +337,8 @@ impl LocalCommandRunner {
         }
     }
 
-    /// Removes a program's result from the disk, after it has reached the log.
+    /// Removes the JSON result file that a command's program wrote. Call this once the result is
+    /// stored in the raft log.
     pub fn remove_program_result(&self, job: &str, key: &str) {
         if let Ok(dir) = self.command_dir(job, key) {
             // Ignore errors. A file that remains is removed later, together with the command's
@@ -483,9 +488,9 @@ impl LocalCommandRunnerInner {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Marks a start attempt as void in the command's journal if a previous daemon process left it
-    /// behind before a shim took it over. Does nothing unless the same journal write failed at
-    /// startup.
+    /// Retries a journal write that failed at startup, for example on a full disk. The write
+    /// records that a previous daemon process began to start the command, but that no shim
+    /// (supervisor process) took it over. Does nothing for any other command.
     fn retry_voiding_orphaned_attempt(&self, dir: &CommandJournalDir) {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
@@ -567,12 +572,15 @@ fn stop_command(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
     if !summary.has_active_attempt() {
         return Ok(());
     }
-    // Write the stop marker file before reading the journal. A starting shim writes the journal
-    // before it looks for the marker, so at least one side sees the other's write.
+    // Create the file that marks a stop request before reading the journal. A starting shim (the
+    // command's supervisor process) does the reverse: it records itself in the journal and then
+    // looks for that file. So either the shim finds the file, or this function finds the shim and
+    // signals it.
     let path = dir.stop_marker_path();
     let marker = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-    // Stop the command even if the marker could not be written, for example on a full disk. The
-    // shim then reports an external stop.
+    // Signal the shim (the command's supervisor process) even if the stop marker file could not be
+    // written, for example on a full disk. Without that file, the shim assumes that another process
+    // sent the signal, and reports the command as failed instead of cancelled.
     if let Some((shim, ..)) = dir.read_summary()?.running {
         let signal =
             |source| CommandRunnerError::Process { operation: "signal", pid: shim.pid, source };

@@ -2,8 +2,8 @@
 //! limit only the count and the last 32 KiB are saved, for the excerpt.
 //!
 //! This module writes the output file, redacts secrets before any of their bytes reach a file, and
-//! builds the excerpt for the record. The shim uses it to write and the host to read. A full disk
-//! stops the capture but not the command.
+//! builds the excerpt for the job's record. The shim (the command's supervisor process) writes the
+//! output, and the daemon reads it. A full disk stops the capture but not the command.
 
 use sha2::{Digest, Sha256};
 use std::{
@@ -242,8 +242,9 @@ impl CommandOutputFileWriter {
         self.buffer_tail(beyond);
     }
 
-    /// Buffers the tail of the output beyond the limit. No tail is stored if the limit is smaller
-    /// than a record's excerpt.
+    /// Keeps the last bytes of the output that exceeds the storage limit, for the excerpt in the
+    /// job's history record. Nothing is kept if the configured limit is smaller than an excerpt (64
+    /// KiB).
     fn buffer_tail(&mut self, bytes: &[u8]) {
         if self.configured_limit < 2 * EXCERPT_BYTES as u64 {
             return;
@@ -300,8 +301,9 @@ pub(crate) fn read_excerpt(
         true => Vec::new(),
         false => read_file_range(output_end, 0, EXCERPT_BYTES)?,
     };
-    // The stored output has a gap if the bytes beyond the limit exceeded the tail buffer, or if the
-    // disk was full.
+    // `kept` bytes from the start of the output are stored, and `last` holds the output's end. If
+    // the two do not add up to `total`, bytes between them were dropped because the output was too
+    // long or the disk was full.
     let is_contiguous = kept + last.len() as u64 == total;
     if is_contiguous && total <= 2 * EXCERPT_BYTES as u64 {
         let mut complete = read_file_range(output, 0, 2 * EXCERPT_BYTES)?;
@@ -335,8 +337,8 @@ enum TruncationKeepSide {
     Last,
 }
 
-/// Truncates a string to at most `bytes` bytes. This is needed because lossy decoding expands each
-/// invalid byte to three.
+/// Truncates a string to at most `bytes` bytes. Output that was read within a size limit can exceed
+/// it after `String::from_utf8_lossy`, which replaces an invalid byte with a three-byte character.
 fn truncate_text(text: &str, bytes: usize, side: TruncationKeepSide) -> (String, bool) {
     let part = match side {
         TruncationKeepSide::First => text.get(..text.floor_char_boundary(bytes)),

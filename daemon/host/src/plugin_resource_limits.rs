@@ -1,7 +1,8 @@
 //! Checks the memory use and process count of a running plug-in against its limits.
 //!
-//! The shim polls `/proc` instead of setting cgroup limits. Those would need the `DelegateSubgroup`
-//! option, which requires systemd 254.
+//! The shim (the plug-in's supervisor process) polls `/proc` instead of setting cgroup limits.
+//! Cgroup limits would need `DelegateSubgroup` in the daemon's systemd unit, and systemd versions
+//! before 254 lack that option.
 
 use crate::plugin_sandbox::PluginSandboxSpec;
 use std::fs;
@@ -12,8 +13,9 @@ pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 /// The name of a file in `/proc/PID`, and the names of its fields for anonymous, shared and swapped
 /// memory. Memory-mapped files are not counted, because the kernel can evict their pages.
 type MemorySource = (&'static str, [&'static str; 3]);
-/// The resident set size (RSS) is cheap to read, but counts pages that forked processes share once
-/// per process.
+/// The `/proc` fields for a process's resident set size (RSS), which are cheap to read. Their sum
+/// over several processes can be too high, because a page that forked processes share is counted
+/// once per process.
 const RESIDENT: MemorySource = ("status", ["RssAnon", "RssShmem", "VmSwap"]);
 const PROPORTIONAL: MemorySource = ("smaps_rollup", ["Pss_Anon", "Pss_Shmem", "SwapPss"]);
 

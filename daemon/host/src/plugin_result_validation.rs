@@ -1,4 +1,4 @@
-//! Checks the result that a program wrote, and replaces the secrets in it.
+//! Validates the JSON result file that a plug-in's program wrote, and redacts the secrets in it.
 
 use crate::output_capture::Redactor;
 use serde::Deserialize;

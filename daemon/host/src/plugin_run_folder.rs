@@ -1,8 +1,9 @@
 //! The private folder of one run of a plug-in: its `HOME`, its `TMPDIR` and its result file.
 //!
-//! The daemon's user owns the folder itself, so the program can write the result file but cannot
-//! replace it. The shim reads the result through a descriptor that it opened beforehand, so it
-//! never follows a symbolic link.
+//! The folder itself belongs to the daemon's OS user, so a program that runs as another user can
+//! write the result file but cannot replace it. The shim (the program's supervisor process) opens
+//! the result file before the program starts and later reads from that descriptor. It therefore
+//! never follows a symbolic link that the program created.
 
 use crate::command_spec::OsAccount;
 use crate::plugin_sandbox::PluginSandboxSpec;
@@ -27,8 +28,9 @@ fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
 /// Removes a run's folder, also if the program has made directories in it read-only.
 pub fn remove_run_folder(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
-        // Make the directories writable and try again. Root skips this, because it ignores
-        // permissions and must not change modes in a folder that the program controls.
+        // Make the directories writable and try again. A process that runs as root skips this step,
+        // because permissions do not restrict root. It would also be unsafe for root to change
+        // modes in a folder that the plug-in controls.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !getuid().is_root() => {
             let mut folders = vec![path.to_owned()];
             while let Some(folder) = folders.pop() {

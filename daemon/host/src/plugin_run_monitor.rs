@@ -23,7 +23,8 @@ pub(crate) struct PluginResourceLimitMonitor {
 }
 
 impl PluginResourceLimitMonitor {
-    /// Returns `None` for a command without a sandbox.
+    /// Creates the private folder and the monitor for a plug-in's run. Returns `None` for an
+    /// ordinary command, which has no plug-in sandbox.
     pub fn begin(
         launch: &CommandProcessLaunchSpec,
         secrets: &[String],

@@ -46,8 +46,8 @@ pub(crate) struct ChildProcessExitStatus {
 
 impl ProcessTree {
     /// The tree of this process's descendants, with a cgroup path if cgroup v2 is available. The
-    /// cgroup is not created yet. The journal must record its path first, so that a crash cannot
-    /// leak an unknown cgroup.
+    /// cgroup is not created yet. The command's journal must record the path first, so that the
+    /// daemon can find and remove the cgroup if this process crashes.
     pub fn for_own_descendants(name: &str) -> ProcessTree {
         let reaper = nix::unistd::getpid().as_raw();
         ProcessTree { cgroup: child_cgroup_path(name), reaper }

@@ -1,8 +1,9 @@
 //! Reads processes from `/proc`: liveness, ancestry and exit.
 //!
 //! A process is identified by its pid, start time and boot id, so that a reused pid is never
-//! mistaken for the earlier process. The shim uses this module for its process tree, and the host
-//! for shims. It signals only the processes that it is given.
+//! mistaken for the earlier process. The shim (a command's supervisor process) uses this module to
+//! track the command's processes, and the daemon uses it to track shims. The module signals only
+//! the processes that it is given.
 
 use nix::errno::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};

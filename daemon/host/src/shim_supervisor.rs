@@ -2,9 +2,9 @@
 //!
 //! The shim supervises the program from its start until its last process exits. It captures the
 //! output, enforces the timeout, stops the process tree on request (SIGTERM, or the file `stop`),
-//! and writes the result to the journal. It has one thread and no async runtime. The host starts it
-//! as `tiebeamd exec-shim`. It knows nothing of jobs or the cluster, and uses none of the daemon's
-//! files outside its command's directory.
+//! and writes the result to the journal. It has one thread and no async runtime. The daemon starts
+//! it as `tiebeamd exec-shim`. The shim knows nothing of jobs or the cluster, and uses none of the
+//! daemon's files outside its command's directory.
 
 use super::CommandRunnerError;
 use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal};
@@ -41,7 +41,9 @@ use zeroize::Zeroizing;
 /// The first command-line argument that makes `tiebeamd` run as a shim, the supervisor of one
 /// command.
 pub const SHIM_ARGUMENT: &str = "exec-shim";
-/// The line that the shim prints once it has durably claimed the start attempt.
+/// The line that the shim (the command's supervisor process) prints to tell the daemon that it has
+/// taken over the command. The shim prints it only after syncing that fact to the command's
+/// journal.
 pub(crate) const RUNNING: &str = "running";
 /// Maximum time to keep reading output after the program has exited. Its remaining children are
 /// then killed.
@@ -136,7 +138,8 @@ fn harden_process() -> Result<SignalFd, String> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(error_context("the core limit"))?;
     prctl::set_child_subreaper(true).map_err(error_context("subreaper"))?;
     let mut blocked = SigSet::empty();
-    // Block terminal signals too. They are meant for the daemon, and the shim must outlive it.
+    // Also block the signals that a terminal sends, such as SIGINT and SIGHUP. They are meant to
+    // stop the daemon, and this supervisor process must keep running when the daemon exits.
     let signals = [
         Signal::SIGTERM,
         Signal::SIGCHLD,
@@ -195,11 +198,12 @@ struct CommandSupervisor<'a> {
 }
 
 impl<'a> CommandSupervisor<'a> {
-    /// Reads the request, claims the attempt in the journal, and starts the program.
+    /// Reads the daemon's request, records in the command's journal that this process takes over
+    /// the start attempt, and starts the program.
     ///
     /// Returns `None` if the command has already ended and the journal records that, because it was
-    /// stopped early or could not start. On error the program did not run, and the attempt may be
-    /// voided.
+    /// stopped early or could not start. On error the program did not run, and the caller may mark
+    /// the attempt as abandoned in the journal.
     fn claim_attempt_and_start(
         dir: &'a CommandJournalDir,
         nonce: &str,
@@ -208,9 +212,10 @@ impl<'a> CommandSupervisor<'a> {
         let (mut request, input) = read_shim_request()?;
         let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
         claim_start_attempt(dir, nonce, &tree)?;
-        // From here on the journal records that the program may run, so every exit path must write
-        // a result. No other file in the command's directory may be written before this point,
-        // because until now another start attempt could own that directory.
+        // The journal now records that this process may run the program, so every exit path must
+        // write a result. Write the other files in the command's directory only from here on.
+        // Before the claim above succeeded, another supervisor process for the same command could
+        // have been using them.
         crash_point("shim.running");
         let _ = writeln!(io::stdout(), "{RUNNING}");
         if dir.stop_marker_path().exists() {
@@ -340,8 +345,8 @@ impl<'a> CommandSupervisor<'a> {
     fn handle_signals(&mut self) {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             if signal.ssi_signo == Signal::SIGTERM as u32 {
-                // When the daemon cancels a command, it writes the stop marker file before sending
-                // SIGTERM.
+                // Distinguish a cancellation from a SIGTERM that another process sent. Only the
+                // daemon writes the stop marker file, and it does so before it sends the signal.
                 let asked = self.dir.stop_marker_path().exists();
                 self.begin_stop(if asked {
                     CommandStopCause::Cancelled
@@ -406,8 +411,9 @@ impl<'a> CommandSupervisor<'a> {
         let exit = self.exit.map(|(exit, _)| exit);
         let (status, signal) = exit.map_or((None, None), |exit| (exit.status, exit.signal));
         let captured = self.capture.finish();
-        // Put a failing exit status or signal before the note on leftover processes. A job shows
-        // this text instead of the exit status, and the note alone would not explain the failure.
+        // `rest` describes the processes that outlived the program. If the program failed, prefix
+        // that text with its exit status or signal. The job shows the text as the reason for the
+        // failure, and would otherwise omit the real cause.
         let rest = rest.map(|rest| match (status, signal) {
             (Some(status @ 1..), _) => format!("exit status {status}; {rest}"),
             (_, Some(signal)) => format!("ended by signal {signal}; {rest}"),
@@ -514,14 +520,16 @@ fn claim_start_attempt(
     journal.append(line).map_err(|error| error.format_with_sources())
 }
 
-/// Spawns this binary again as the launcher of the program. The user is then changed in a fresh
-/// process, without copying a parent's memory.
+/// Spawns this binary again as a launcher, which switches to the command's OS user and executes the
+/// program. A separate launcher lets the switch happen in a fresh process, without a `fork` that
+/// would copy the shim's memory.
 fn spawn_launcher(
     dir: &CommandJournalDir,
     launch: &CommandProcessLaunchSpec,
     input: &[u8],
 ) -> io::Result<(i32, StdinWriter, PipeReader)> {
-    // Reserve space for a launch error, because the disk may be full when one occurs.
+    // Write a blank line to allocate a disk block for this file. The child process can then store
+    // the reason for a failed launch there, even if the disk has filled up meanwhile.
     fs::write(dir.launch_error_path(), "\n")?;
     let (output_reader, output_writer) = io::pipe()?;
     let mut command = Command::new("/proc/self/exe");

@@ -1,5 +1,5 @@
-//! Starts a command: it journals the intent, spawns the shim, sends the request and awaits the
-//! confirmation.
+//! Starts an OS command. This module records the attempt in the command's journal, spawns the shim
+//! (the command's supervisor process), sends it the request and waits for its confirmation.
 //!
 //! This is the daemon's side of a start. It blocks on the disk and on a pipe, so it runs on a
 //! blocking thread. The shim must be started with `posix_spawn`. Avoid options that make the

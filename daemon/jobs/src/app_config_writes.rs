@@ -1,9 +1,10 @@
 //! Writes to the `app` section of the configuration for the `config_*` jobs. This module checks the
 //! path, and encrypts the values that a schema marks as secret.
 //!
-//! Shared by `config_set`, `config_merge`, `config_delete`, `config_rollback` and plug-ins. A value
-//! is written to the draft in two steps: first without its secret fields, then each secret in
-//! sealed form. A plan therefore never contains a plaintext secret.
+//! Shared by `config_set`, `config_merge`, `config_delete`, `config_rollback` and plug-ins. A job
+//! writes to its own draft of the configuration, and its list of writes is then proposed to raft. A
+//! value is written in two steps: first without its secret fields, then each secret in encrypted
+//! form. The list of writes therefore never contains a plaintext secret.
 
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -42,8 +43,9 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
 pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
     let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
-    // Also hide the value if this job may have to wait for a schema change. The record is written
-    // at submission, and the new schema may mark part of the value as secret.
+    // Also redact the value if this job may have to wait for a job that changes a schema. The new
+    // schema may mark part of the value as secret. Redacting it then would be too late, because the
+    // parameters are stored in the job's record at submission.
     let may_await_schema = || {
         state.has_lock_conflict(&[JobPathLock::read("schemas")])
             && state.has_lock_conflict(&path_param_write_lock(state, params))
@@ -72,8 +74,8 @@ pub(crate) fn refuse_sealed_secret_key(value: &Value) -> Result<(), JobError> {
     Ok(())
 }
 
-/// The path of the child `name` of `at`. Refuses a name that is invalid in a path, so that every
-/// path in a plan can be parsed again.
+/// The config path of the key `name` below `at`. Refuses a name that is invalid in a path, so that
+/// every path in a job's list of writes can be parsed again.
 pub(crate) fn child_path(at: &ConfigPath, name: &str) -> Result<ConfigPath, JobError> {
     if name.is_empty() {
         return Err(JobError::failed(format!("a name below {at} is empty")));
@@ -83,8 +85,9 @@ pub(crate) fn child_path(at: &ConfigPath, name: &str) -> Result<ConfigPath, JobE
         .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
 }
 
-/// Writes `value` at `path`, and encrypts the fields that a schema marks as secret. A field that
-/// holds the commitment (hash) of the current secret leaves that secret unchanged.
+/// Writes `value` at `path`, and encrypts the fields that a schema marks as secret. Users who read
+/// the configuration see a hash in place of each secret. A field that holds the current secret's
+/// hash leaves that secret unchanged, so a value can be read, edited and written back.
 pub(crate) fn write_value_sealing_secrets(
     run: &Run,
     path: &ConfigPath,
@@ -132,9 +135,9 @@ pub(crate) fn write_value_sealing_secrets(
             None if crate::config_path_permits::may_reveal_secret(run, &at) => {
                 run.set_secret(&at, &given)?
             }
-            // The caller may not read this secret, so create a revision even if the value is
-            // unchanged. Otherwise a missing revision would reveal that the caller guessed the
-            // secret.
+            // This caller may write the secret but not read it, so create a config revision even if
+            // the secret is unchanged. Otherwise the caller could test a guess by writing it: no
+            // new revision would mean that the guess was right.
             None => run.set_secret_even_if_unchanged(&at, &given)?,
         }
     }

@@ -59,7 +59,9 @@ pub(crate) fn choose_pgbackrest_node(run: &Run) -> u32 {
     nodes.find(|node| is_online(run, *node)).unwrap_or(run.master_node_id())
 }
 
-/// Returns a client for operations on a backup store, which involve no local data volume.
+/// Returns a client that asks nodes to run operations on a backup store (a remote directory or S3
+/// bucket). It reuses the client type for local data volumes. The fields `disk` and `volume` are
+/// empty, because backup store operations use no local volume.
 pub(crate) fn backup_store_client(run: &Run) -> DataVolumeNodeRequestSender<'_> {
     DataVolumeNodeRequestSender { run, disk: "", volume: "" }
 }

@@ -192,7 +192,9 @@ pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
     find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 
-/// The built-in jobs of the cluster's feature level and the jobs of its plug-ins, sorted by name.
+/// The jobs that can run in this cluster, sorted by name: those of its plug-ins, and the built-in
+/// jobs that its feature level enables. The feature level keeps a newer version's jobs disabled
+/// during a rolling upgrade.
 pub fn available_jobs(state: &State) -> Vec<&'static Job> {
     let built_in = JOBS.iter().filter(|job| job.declaration.since_level <= state.feature_level);
     let plugins = tiebeam_core::plugins::plugin_names(&state.config).into_iter();
@@ -228,9 +230,9 @@ pub fn definition_for_scheduled_job(
     let found = plugin_job_definitions::find_plugin_job(state.base_config_of(live), name);
     let is_admitted =
         |job: &&Job| job.declaration.plugin.is_some_and(|own| own.plugin == *admitted);
-    // If the job's changes conflicted after its program had run, the job is planned again on a
-    // newer config revision. That revision may have another plug-in version, so fall back to the
-    // version that ran.
+    // If the plug-in's program has already run, accept the plug-in version that ran, even if the
+    // configuration now has another. This case arises when the job's config changes conflicted with
+    // another job's, so that the job function runs again on a newer config revision.
     let has_run = !live.commands.is_empty();
     let rebased =
         || plugin_job_definitions::find_job_by_plugin_version(admitted, name).filter(|_| has_run);
@@ -271,8 +273,9 @@ pub fn rights_with_permit_scope(
 ) -> RequiredJobRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
-    // Omit the permit scope from a configuration job that no permit covers. That is the common
-    // case, and omitting the scope keeps its raft log entry small.
+    // `scope` lists what the job touches, and the caller's permits (grants for specific devices or
+    // config paths) that cover it. Omit it from a configuration job if there is no such permit.
+    // That is the common case, and the omission keeps the job's raft log entry small.
     let scope = scope.filter(|it| !it.permits.is_empty() || declaration.group != "configuration");
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

@@ -19,8 +19,9 @@ pub(crate) const JOBS: [&str; 8] = [
     "config_blame",
     "config_undo",
 ];
-/// The jobs that have no parameter `path` to check at submission. Their job functions restrict
-/// themselves to the paths that the caller's permits cover.
+/// The config jobs for which a permit (delegated right) cannot be checked at submission, because
+/// they have no parameter `path`. Their job functions restrict themselves to the paths that the
+/// caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
 fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {

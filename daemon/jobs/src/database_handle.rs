@@ -123,8 +123,9 @@ pub(crate) fn ensure_desired_run_state(
 /// Whether the database takes writes. Fails if another job has stopped it.
 pub(crate) fn database_accepts_writes(health: &DatabaseHealthView) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
-    // Ignore a primary's status that predates the current configuration. That primary may still be
-    // about to stop because of an earlier `db_stop`.
+    // Do not trust a status that the primary reported before it received the database's current
+    // configuration. That primary may still be acting on an earlier `db_stop`, and be about to shut
+    // down.
     let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
     Ok(is_current && health.run_state() == DatabaseRunState::Running)
 }

@@ -93,8 +93,9 @@ impl PostgresRestartRequest {
             )));
         }
         let has_failed = self.start_error(health).is_some();
-        // Stop waiting if the instance failed to start and no standby is going to take over.
-        // Without synchronous standbys, no new primary can be elected while the old one is down.
+        // Stop waiting if the instance failed to start and no standby is going to take over. That
+        // is the case if the request names no successor, or if the database has no synchronous
+        // standbys, without which no new primary can be elected while the old one is down.
         if has_failed && (self.prefer.is_none() || state.quorum.is_empty()) {
             return Ok(true);
         }
@@ -152,8 +153,9 @@ fn reason_writes_would_stop(
     if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
         return None;
     }
-    // Find the standbys that could take over. A primary whose daemon does not report cannot switch
-    // over, but its synchronous standbys can replace it by failover.
+    // Find the standbys that could replace the primary. If the primary's node sends no status, a
+    // planned switchover is impossible, but the synchronous standbys can still take over by
+    // failover.
     let is_standby = |node: &u32| health.role(*node) == PostgresInstanceRole::Standby;
     let standbys = match health.primary() {
         Some(_) => health.switchover_candidates(),
@@ -175,8 +177,8 @@ pub(crate) struct NodeDatabaseEvacuation<'a> {
     pub node: u32,
     /// Whether the node's PostgreSQL goes down too, and not only its daemon.
     pub stops_instances: bool,
-    /// The advice that is appended to the error if a database would become unavailable. With
-    /// `None`, the job is forced and only warns.
+    /// The advice that is appended to the job's error if a database would become unavailable.
+    /// `None` means that the caller forced the job, which then warns instead of failing.
     pub remedy: Option<&'a str>,
 }
 

@@ -81,9 +81,10 @@ pub struct JobOsCommandRequest {
     /// A step of a template's rollout to perform instead of running `argv`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<Box<TemplateRolloutStepRequest>>,
-    /// The policy for a device request, such as whether the request expires. The policy is stored
-    /// in the raft log entry that is written before the command runs, and is not part of the
-    /// command's digest.
+    /// The execution flags of a device request, such as whether it may still be sent after its
+    /// deadline. They are stored in the raft log entry that is written before the command runs.
+    /// They are left out of the digest that detects a command key being reused with other
+    /// arguments.
     #[serde(skip)]
     pub terms: DeviceCommandExecutionFlags,
 }
@@ -148,14 +149,15 @@ pub struct SealedSecret {
     pub digest: String,
 }
 
-/// The hash and nonce of a secret that the daemon derives from its key. The secret itself is never
-/// stored.
+/// Describes a secret, such as a one-time password, that the daemon derives from the cluster key
+/// and a per-job nonce. Only the secret's hash and that nonce are stored, never the secret itself.
 #[derive(Clone, Debug)]
 pub struct DerivedSecretHashAndNonce {
     /// The hex SHA-256 of the secret. The replicated state stores this hash, and `user_init` checks
     /// a one-time secret against it.
     pub hash: String,
-    /// The nonce that is needed to derive the secret again. It must be stored.
+    /// The per-job value from which the secret was derived, together with the cluster key. It must
+    /// be stored, so that the daemon can derive the same secret again.
     pub nonce: String,
 }
 
@@ -220,8 +222,9 @@ pub struct ChildJobOptions {
     pub outlives_parent: bool,
     /// The ids of the permits (delegated rights) that the child job inherits.
     pub permits: Vec<u64>,
-    /// The id of the permit (delegated right) that was already charged one use for this device by
-    /// an earlier child job.
+    /// The id of the permit (a delegated right that may have a limited number of uses) that was
+    /// already charged one use for the work on this device. If it is set, the child job consumes no
+    /// further use.
     pub charged_permit: Option<u64>,
 }
 
@@ -319,8 +322,8 @@ pub trait JobEnvironment: Send + Sync {
         &self,
         part: ChildJobRequest,
     ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
-    /// The latest replicated state, for jobs that wait for a condition. A job must base its
-    /// decisions on the state that it started with.
+    /// The latest replicated state, for jobs that poll until a condition holds. For other
+    /// decisions, a job must use the snapshot of the state that it started with.
     fn latest_state(&self) -> Arc<State>;
     /// Reports the job's progress, as a best effort.
     fn report_progress(&self, percent: u8, text: &str);
@@ -359,7 +362,9 @@ pub trait CryptoOperationsForJobs: Send + Sync {
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
     /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
     fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool;
-    /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
+    /// Derives a secret from the cluster key, the job's nonce, `purpose` and `subject` (such as a
+    /// user name), and returns its hash and the nonce. The user who submitted the job receives the
+    /// secret itself, which is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce;
     /// Returns the plaintext of the secret whose hash `derive` returns. A job needs the plaintext
     /// to encrypt it or to pass it to a command. Every rerun of the job function gets the same
@@ -405,7 +410,8 @@ pub trait HistoryAccessForJobs: Send + Sync {
 pub trait ClusterAccessForJobs: Send + Sync {
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
-    /// The facts of a live node: version, applied index, uptime, load, disk, …
+    /// Runtime information about an online node, such as its version, applied raft index, uptime,
+    /// load and disk space.
     fn node_facts(&self, node: u32) -> Value;
     /// Whether a node is online. The result ignores suspension, which is stored in the
     /// configuration.
@@ -425,8 +431,8 @@ pub trait ClusterAccessForJobs: Send + Sync {
         revision: u64,
         timeout_s: u64,
     ) -> BoxFuture<'static, bool>;
-    /// Returns a description of the daemon process on `node`. If `ending` is the id of that
-    /// process, the daemon is also told to restart.
+    /// Returns a description of the daemon process on `node`. Also tells that process to restart if
+    /// `ending` equals its id (`DaemonProcessInfo::run`).
     fn query_or_restart_daemon(
         &self,
         node: u32,
@@ -434,9 +440,9 @@ pub trait ClusterAccessForJobs: Send + Sync {
     ) -> BoxFuture<'static, Option<DaemonProcessInfo>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
-    /// The error of the master's last attempt at a background task. If `kind` is "held", the task
-    /// returns the device named `subject` to service. If `kind` is "feed", the task delivers the
-    /// notification feed named `subject`.
+    /// The error from the master's last attempt at a background task. `kind` selects the task:
+    /// "held" is returning the reserved device named `subject` to service, and "feed" is delivering
+    /// the messages of the notification feed named `subject`.
     fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
     /// slow the cluster.
@@ -479,7 +485,8 @@ pub trait DatabaseAccessForJobs: Send + Sync {
         node: u32,
         request: DatabaseNodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
-    /// Writes a failover step to the log, and waits until it is applied or refused.
+    /// Proposes one step of a database's failover as a raft log entry, and waits until the entry is
+    /// applied or refused.
     fn propose_failover_step(
         &self,
         step: DatabaseFailoverStepProposal,

@@ -8,8 +8,8 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, JobRecord};
 use tiebeam_proto::timeline::rows::ellipsize;
 
-/// Maximum number of devices in a job's subject. This limit and the following ones keep a
-/// notification small enough for chat services and syslog.
+/// Maximum number of devices that are listed as affected by a job. This limit and the following
+/// ones keep a notification small enough for chat services and syslog.
 const DEVICES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
 const PATHS_SHOWN: usize = 3;
@@ -79,7 +79,8 @@ fn device_selectors(record: &JobRecord) -> Option<String> {
     }
 }
 
-/// The names in selectors that consist only of names and ranges.
+/// Expands device selectors that consist only of names and ranges, such as `web-[01-04]`, into
+/// device names. Returns an empty set if any selector is of another kind.
 fn plain_device_names(selectors: &str) -> BTreeSet<String> {
     let names = hostlist::expand(selectors).unwrap_or_default();
     let is_name = |name: &String| name != "all" && !name.contains([':', '=', '!', '*']);
@@ -119,8 +120,9 @@ fn changed_devices(change: &Change) -> Vec<String> {
     }
 }
 
-/// The changed paths, or the parameter `path` if the job changed nothing. A change that creates the
-/// parents of `path` is recorded at the topmost parent, and is reported as `path` here.
+/// The config paths that the job changed, or its parameter `path` if it changed nothing. If the job
+/// had to create parents of `path`, the history records the change at the topmost new parent. This
+/// function returns `path` for such a change.
 fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> {
     let narrow = |change: &Change| match &path_param {
         Some(path) if path.starts_with(&format!("{}/", change.path)) => path.clone(),
@@ -147,8 +149,8 @@ pub fn is_firmware_plan(record: &JobRecord) -> bool {
         && !crate::saved_plan_records::applies_firmware_plan(&record.parameters)
 }
 
-/// Whether the cluster ran this job to track other work, such as the hold on a machine during its
-/// update. A failed job is never mere bookkeeping.
+/// Whether this is an internal job that only records state for another job, such as the hold
+/// (reservation) on a machine during its update. A job that failed never counts as bookkeeping.
 pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
     let is_hold = ["device_claim", "device_return"].contains(&&*record.name);
     let is_backup_time = |change: &Change| change.path.ends_with("/backup_end_s");
@@ -158,7 +160,9 @@ pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
         && (is_hold || notes_backup)
 }
 
-/// Adds `target`, `devices`, `planned` and `bookkeeping` to a job's row in a list, if they apply.
+/// Adds fields about the job to its row in a job list, if they apply. `target` and `devices` name
+/// the things that the job affected. `planned` marks a job that only created a firmware update
+/// plan, and `bookkeeping` marks an internal job that only recorded state for another job.
 pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
     let subject = JobAffectedResources::from_record(record);
     if let Some(target) = subject.describe() {

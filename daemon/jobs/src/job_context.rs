@@ -312,9 +312,10 @@ impl Run {
         self.lock_config_draft().changes()
     }
 
-    /// Derives a secret for `subject` and returns its hash for storage. The job's output gets a
-    /// placeholder under `field`. The placeholder is replaced by the secret only in the response to
-    /// the caller.
+    /// Generates a secret for the caller, such as a new user's one-time secret, and returns its
+    /// hash for storage. `purpose` and `subject`, such as `user_init` and the user's name, are
+    /// inputs to the derivation of the secret. The job's output gets a placeholder under `field`,
+    /// which is replaced by the secret only in the response to the caller.
     pub fn derive_output_secret(&self, field: &str, purpose: &str, subject: &str) -> String {
         self.register_derived_secret(field, purpose, subject, None)
     }

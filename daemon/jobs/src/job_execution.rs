@@ -54,9 +54,10 @@ fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
 }
 
 /// Fails with a conflict if the job applies a saved dry run and its targets have changed since.
-/// Only acts (jobs that act on nodes or devices) are checked. The check is skipped once the job has
-/// started a command or memoized a value, because the outcome `conflict` promises that nothing was
-/// done.
+/// Only acts (jobs that act on nodes or devices) are checked.
+///
+/// The outcome `conflict` tells the caller that the job did nothing. The check is therefore skipped
+/// if an earlier execution of the job function has already started a command or memoized a value.
 fn check_targets_match_dry_run(job: &Job, run: &Run) -> Result<(), JobError> {
     let Some(live) = run.environment().own_job() else { return Ok(()) };
     let has_begun = !live.commands.is_empty() || !live.recorded.is_empty();

@@ -105,7 +105,7 @@ impl JobResultOnNode {
 }
 
 /// Returns the last non-empty output line of a failed command, for use in an error message. Returns
-/// `None` if the record has the node's own explanation in `evidence`.
+/// `None` if the node has already explained the failure in the record's field `evidence`.
 pub(crate) fn failed_command_last_line(record: &CommandRecord) -> Option<String> {
     let line = record.output.lines().map(str::trim).rfind(|line| !line.is_empty());
     let line = line.filter(|_| record.result == "failed" && record.evidence.is_none())?;

@@ -1,7 +1,8 @@
 //! Selects nodes by ids, names, `label=value`, `group:g` or `all`.
 //!
-//! The selection depends only on the configuration, never on which nodes are online. A job that a
-//! new master reruns must request the same commands.
+//! The selection depends only on the configuration, never on which nodes are online. After a
+//! failover, the new master runs a job's function again, and that run must send its commands to the
+//! same nodes as the first one.
 
 use crate::{JobError, Run};
 use serde_json::Value;

@@ -108,9 +108,9 @@ pub(crate) fn jobs_of_plugin(config: &ConfigTree, plugin: &str) -> &'static [Job
     known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
 }
 
-/// Warns if the template reads `app/PLUGIN` and the plug-in lets additional user groups run a job
-/// that modifies those values. Members of these groups could then control the content of the
-/// template's files.
+/// Warns if a file template reads the plug-in's config section `app/PLUGIN`, and the plug-in lets
+/// additional user groups run a job that modifies that section. Members of those groups could then
+/// control the files that the template renders on the nodes.
 pub(crate) fn warn_if_plugin_feeds_template<'a>(
     run: &Run,
     plugin: &str,

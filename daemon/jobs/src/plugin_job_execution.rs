@@ -80,8 +80,9 @@ fn build_request(
     })
 }
 
-/// Runs the plug-in's program on one node. Returns the node's result, and the program's remaining
-/// structured result, such as its config patch.
+/// Runs the plug-in's program on one node. Returns the node's result, and the content of the result
+/// file that the program wrote, which may include a config patch. The file's field `output` is
+/// moved into the node's result.
 async fn run_on_node(
     run: Run,
     request: JobOsCommandRequest,

@@ -21,9 +21,10 @@ pub fn find_plan(history: &dyn HistoryAccessForJobs, id: &str) -> Option<Arc<Job
     history.job_record(id).filter(|record| record.outcome == Some(Outcome::Ok)).filter(is_plan)
 }
 
-/// Returns the parameters in a plan's job record that control how the plan is applied, such as
-/// `batch`. Only a dry run with `unseen: true` (plan and apply in one call) has such parameters,
-/// because a call that only creates a plan rejects them.
+/// Extracts the parameters that control how a firmware plan is applied, such as `batch`, from the
+/// record of the job that created the plan. Most records have none, because a call that only
+/// creates a plan rejects them. The exception is a dry run with `unseen: true`, the option that
+/// makes `firmware_update` create and apply a plan in one call.
 pub fn firmware_plan_apply_params(record: &JobRecord) -> impl Iterator<Item = (&String, &Value)> {
     record.parameters.iter().filter(|(name, _)| FIRMWARE_APPLY_PARAMS.contains(&name.as_str()))
 }

@@ -10,7 +10,7 @@ use tiebeam_databases::agent_protocol::{PostgresAgentDesiredStateMessage, Postgr
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 
 pub(crate) struct PostgresAgentStdioChannels {
-    /// The newest input.
+    /// The desired state that the daemon sent last.
     pub input: PostgresAgentDesiredStateMessage,
     pub received: Instant,
     pub is_daemon_gone: bool,
@@ -20,7 +20,8 @@ pub(crate) struct PostgresAgentStdioChannels {
 }
 
 impl PostgresAgentStdioChannels {
-    /// Waits for the first input.
+    /// Opens the channels to the daemon, and waits for its first message with the instance's
+    /// desired state.
     pub(crate) fn open() -> Result<PostgresAgentStdioChannels, String> {
         let (sender, inputs) = sync_channel(64);
         std::thread::spawn(move || {

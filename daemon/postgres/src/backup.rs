@@ -35,8 +35,9 @@ pub(crate) struct LocalPostgresPrimary {
     programs: PostgresBinDirectory,
 }
 
-/// The time and WAL segment of a dummy commit. With synchronous replication, a standby has
-/// acknowledged the commit.
+/// The time and WAL segment of a dummy commit, which writes a commit record without changing any
+/// data. The commit is synchronous, so with synchronous replication a standby has acknowledged it
+/// before this struct is created.
 struct PostgresDummyCommitPosition {
     time_us: i64,
     /// The name of the WAL segment that contains the commit.
@@ -237,8 +238,9 @@ pub(crate) fn remove_backups(
 ) -> Result<(), String> {
     let in_archive = listing.backups.iter().filter(|backup| backup.archive == archive);
     let (removed, kept): (Vec<_>, Vec<_>) = in_archive.partition(|one| labels.contains(&one.label));
-    // Count the backups again before deleting anything. `listing` omits the backups of an
-    // unreadable archive, which would then look empty and be deleted.
+    // Before deleting anything, check that `listing` has as many backups as pgBackRest counts in
+    // this archive. `listing` omits the backups of an archive that could not be read. The code
+    // below could then assume that no backup remains, and delete the entire archive.
     if crate::backup_listing::count_backups(pgbackrest, archive)? != removed.len() + kept.len() {
         return Err(format!("the archive {archive} has backups that Tiebeam cannot list"));
     }

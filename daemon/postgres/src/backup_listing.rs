@@ -98,7 +98,8 @@ pub(crate) fn list_backups(pgbackrest: &PgBackRestRunner) -> Result<DatabaseBack
     Ok(listing)
 }
 
-/// The time at which each segment of an archive was stored, by the segment's number.
+/// Returns the time at which each WAL segment was stored in a pgBackRest archive (stanza), by
+/// segment number.
 fn list_archived_segments(
     pgbackrest: &PgBackRestRunner,
     archive: &str,

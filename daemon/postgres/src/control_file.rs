@@ -17,7 +17,8 @@ pub(crate) const LIMITS: [(&str, &str, &str); 4] = [
 /// The output of `pg_controldata`.
 pub(crate) struct PostgresControlFile(String);
 
-/// Whether `value` is above the configured value of a limit.
+/// Whether `value` is higher than the PostgreSQL parameter `name` in `parameters`, or than
+/// `default` if that parameter is not set.
 fn exceeds_configured_limit(
     value: &str,
     name: &str,

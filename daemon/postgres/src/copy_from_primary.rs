@@ -32,7 +32,8 @@ fn prepare_primary_conninfo(
 /// Asks the primary in the background whether a standby can copy from it.
 #[derive(Default)]
 pub(crate) struct PrimaryReadyForResyncCheck {
-    /// The running `psql`, and the epoch that it asks about.
+    /// The running `psql` process, and the number (epoch) of the failover election whose primary it
+    /// queries.
     running: Option<(Child, u32)>,
     started: Option<Instant>,
 }
@@ -61,7 +62,8 @@ impl PrimaryReadyForResyncCheck {
         self.running = command.stdout(Stdio::piped()).spawn().ok().map(|child| (child, epoch));
     }
 
-    /// The epoch and the primary's flush position, once a check has found the primary ready.
+    /// Returns the primary's WAL flush position once the background check has found the primary
+    /// ready, together with the number (epoch) of the election that chose that primary.
     pub(crate) fn take_result(&mut self) -> Option<(u32, u64)> {
         let (child, _) = self.running.as_mut()?;
         if self.started.is_some_and(|at| at.elapsed() > CHECK_TIMEOUT) {
@@ -112,8 +114,9 @@ impl StandbyResync<'_> {
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
         command.args(["--source-server", &prepare_primary_conninfo(self.directory, self.input)?]);
-        // Let the rewind continue during an election, and abort it only once a primary is elected.
-        // After an aborted rewind, the standby needs a full base backup.
+        // If the database starts to elect a new primary, let `pg_rewind` continue, and abort it
+        // only once that primary is elected. Aborting is costly, because the standby then needs a
+        // full base backup.
         self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
     }
 
@@ -147,8 +150,9 @@ impl StandbyResync<'_> {
         checked.map(|()| copy)
     }
 
-    /// Runs a copy program and waits for it. Kills the program if the database is stopped, or if a
-    /// new failover epoch begins and `interrupts` returns true.
+    /// Runs `pg_rewind` or `pg_basebackup` and waits for it. Kills the program if the database is
+    /// stopped. Also kills it if the election of a new primary has begun and `interrupts` returns
+    /// true for the daemon's latest message.
     fn run(
         &self,
         mut command: Command,

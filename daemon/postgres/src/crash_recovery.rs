@@ -1,9 +1,10 @@
 //! Finishes the crash recovery of a former primary, before it starts as a standby.
 //!
 //! A standby accepts no connections while its WAL ends inside a transaction with more than 64
-//! subtransactions. The agent could then never read its WAL position for an election. Crash
-//! recovery ends with a shutdown checkpoint, which closes all transactions. It writes only to the
-//! instance's own timeline.
+//! subtransactions. A crashed primary can leave such WAL behind, and the agent could then never
+//! query the WAL position that it must report for a failover election. Crash recovery prevents
+//! this, because it ends with a shutdown checkpoint that closes all transactions. The recovery
+//! starts no new timeline.
 
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
@@ -36,7 +37,8 @@ pub(crate) fn run(
     let mut command = programs.command("postgres");
     command.arg("--single").arg("-D").arg(&directory.data);
     command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
-    // The checkpoint must not remove the WAL that `pg_rewind` reads.
+    // Keep all WAL. Crash recovery ends with a checkpoint, which would otherwise remove segments
+    // that a later `pg_rewind` needs.
     command.args([&format!("--wal_keep_size={}", i32::MAX), "postgres"]);
     let Ok(mut server) = command.spawn() else { return };
     while matches!(server.try_wait(), Ok(None)) {

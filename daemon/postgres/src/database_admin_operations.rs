@@ -1,4 +1,6 @@
-//! Performs one request of a job on a volume: an inspection, or a change of its directories.
+//! Performs one database administration request that a job has sent to this node. Examples are
+//! creating a volume (the directory that holds PostgreSQL instances), stopping an instance, setting
+//! a password and listing backups.
 
 use crate::backup::{self, LocalPostgresPrimary, PROGRESS_FILE};
 use crate::backup_listing::{add_wal_coverage, list_backups};
@@ -124,8 +126,9 @@ fn perform_volume_operation(
     }
 }
 
-/// Performs an operation on a backup store (remote volume). The local disk is looked up only for
-/// operations that involve a PostgreSQL instance.
+/// Performs an operation on a pgBackRest backup repository, which the API calls a remote volume.
+/// The path of the local disk is resolved only for operations that also involve a PostgreSQL
+/// instance.
 fn run_backup_store_request(
     input: &PostgresHelperProcessRequest,
     operation: &DatabaseBackupStoreOperation,
@@ -262,7 +265,8 @@ fn set_admin_password(
     disk: &Path,
     change: &DatabaseOwnerPasswordChange,
 ) -> Result<(), String> {
-    // The commit waits for a standby, so that a failover cannot bring the old password back.
+    // Commit the password change synchronously, so that a standby has it too. A failover could
+    // otherwise bring the old password back.
     let statements = format!(
         "SET synchronous_commit = on;\nALTER ROLE {OWNER_ROLE} PASSWORD {};\n",
         sql_literal(&change.password)

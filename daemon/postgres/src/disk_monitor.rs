@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A disk or server that does not answer for this long has failed.
+/// The time after which a disk that has not completed a sync, or a PostgreSQL server that has not
+/// answered a query, counts as failed.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]

@@ -40,8 +40,9 @@ pub(crate) fn single_user_command(
     data: &Path,
     options: &NewPostgresDataDirOptions,
 ) -> Result<Command, String> {
-    // This file need not be removed afterwards. The agent starts the server with a configuration
-    // file outside the data directory.
+    // The `postgresql.conf` that is written here can stay in the data directory. The running server
+    // never reads it, because the agent starts the server with a configuration file outside that
+    // directory.
     let config = data.join("postgresql.conf");
     let parameters = options.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     std::fs::write(&config, server_config::render_parameters(parameters))

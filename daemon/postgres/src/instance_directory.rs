@@ -83,8 +83,9 @@ impl PostgresInstanceDirectory {
         PostgresInstanceDirectory::open(disk, volume, name, "agent.lock")
     }
 
-    /// Like [`Self::lock`], but with a separate lock file. A job can then prepare a new data
-    /// directory (the seed) without killing the running agent.
+    /// Locks the instance's directory for a job that prepares a new data directory. This uses a
+    /// different lock file from [`Self::lock`]. Taking a lock kills its current holder, and the
+    /// running agent, which holds the other lock, must survive.
     pub(crate) fn lock_for_staging(disk: &Path, volume: &str, name: &str) -> Result<Self, String> {
         PostgresInstanceDirectory::open(disk, volume, name, "seed.lock")
     }

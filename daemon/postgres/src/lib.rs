@@ -1,9 +1,10 @@
 //! `tiebeamd postgres`: the only code that touches PostgreSQL and its directories.
 //!
-//! In the mode [`AGENT`], the process runs one instance by the rules of `tiebeam_databases`. In the
-//! mode [`REQUEST`], it performs one request of a job and exits. It is a separate process because
-//! it runs as the database's system user, and because it must outlive the daemon. It has no access
-//! to the replicated state or the cluster key. Errors are returned as text for the operator.
+//! In the mode [`AGENT`], the process supervises one PostgreSQL instance, and the state machine in
+//! the crate `tiebeam_databases` decides its actions. In the mode [`REQUEST`], it performs one
+//! operation for a job, such as a backup, and exits. It is a separate process because it runs as
+//! the database's system user, and because it must outlive the daemon. It has no access to the
+//! replicated state or the cluster key. Errors are returned as text for the operator.
 
 mod agent;
 mod agent_stdio;

@@ -65,7 +65,8 @@ impl<'a> PostgresMajorUpgrade<'a> {
     /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
     fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
         initdb(&self.new_programs, new)?;
-        // Only this user can enter the directory, so its sockets need no password.
+        // Create a private directory for the temporary servers' unix sockets. Only the database's
+        // system user can enter it, so connections through those sockets need no password.
         let private =
             tempfile::tempdir().map_err(format_path_error("write to", &std::env::temp_dir()))?;
         let config = self.write_server_config(private.path())?;

@@ -34,8 +34,9 @@ pub(crate) fn predict_start_error(
     if !data.join("global/pg_control").exists() {
         return Ok(None);
     }
-    // Use a stub copy of the data directory. PostgreSQL checks parameters against each other only
-    // in a data directory that no running server has locked.
+    // Run the check in a minimal copy of the data directory. PostgreSQL compares parameters with
+    // each other only after it has locked a data directory, and the running server holds the lock
+    // on the real one.
     let scratch = instance.join(format!("check-{}", std::process::id()));
     let error = create_stub_data_directory(&data, &scratch, parameters)
         .map(|()| shared_memory_error(programs, &scratch));

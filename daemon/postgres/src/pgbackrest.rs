@@ -77,7 +77,8 @@ fn s3_options(store: &BackupRepositoryConnection, private: &Path) -> PgBackRestO
     options
 }
 
-/// The last error in pgBackRest's output, as one line. Hints and a request's headers are left out.
+/// Returns the last error in pgBackRest's output, as one line. pgBackRest's hints, and the HTTP
+/// headers that it prints for a failed request to the backup store, are left out.
 pub(crate) fn parse_last_error(output: &str) -> Option<String> {
     // Skip the summary error that some pgBackRest commands print last. It only counts the earlier
     // errors and names no cause.

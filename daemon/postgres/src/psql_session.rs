@@ -22,8 +22,9 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
 const END_OF_RESPONSE: &str = "end-of-response";
-/// Overrides users' parameters that would end the session, make it wait for a standby, or write
-/// the superuser's password into a log.
+/// Connection options for the agent's own `psql` session. They override PostgreSQL parameters that
+/// a user may have set, and that would end the session, make it wait for a standby, or write the
+/// superuser's password into a log.
 pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 \
     -c idle_session_timeout=0 -c default_transaction_read_only=off -c synchronous_commit=local \
     -c default_transaction_isolation=read\\ committed -c search_path=pg_catalog -c jit=off \
@@ -98,10 +99,10 @@ pub(crate) enum PsqlSessionKind {
 }
 
 impl PsqlSessionKind {
-    /// Chooses the connection type. A replication connection is needed only to query a standby's
-    /// timeline, so a writable primary does not need one. Neither does a standby whose
-    /// `application_name` includes the failover election's number (epoch). It gets that name only
-    /// once it is on the elected primary's timeline.
+    /// Chooses between an ordinary connection and a replication connection. The latter is needed
+    /// only to query a standby's timeline. A writable primary therefore gets an ordinary
+    /// connection, and so does a standby that is known to be on the elected primary's timeline.
+    /// Such a standby is recognized by the election's number (epoch) in its `application_name`.
     pub(crate) fn for_settings(settings: &PostgresReplicationSettings) -> PsqlSessionKind {
         let is_following = settings.upstream.is_some_and(|upstream| upstream.uses_epoch_name);
         if settings.is_open || is_following {
@@ -159,7 +160,8 @@ pub(crate) fn sql_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Parses an application name such as `n12` or `n12.8` into the node and the epoch.
+/// Parses a standby's `application_name`, such as `n12` or `n12.8`. Returns the node id (12) and,
+/// if present, the number (epoch) of the election whose primary the standby follows (8).
 fn parse_standby_name(name: &str) -> Option<(u32, Option<u32>)> {
     let name = name.strip_prefix('n')?;
     match name.split_once('.') {
@@ -301,7 +303,7 @@ impl PsqlSession {
 
 impl Drop for PsqlSession {
     fn drop(&mut self) {
-        // Both calls do nothing if psql has ended.
+        // Kill `psql` and reap it. Both calls are harmless if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

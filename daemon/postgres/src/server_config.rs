@@ -15,8 +15,9 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeamd_store::durable_file;
 
-/// A custom parameter that holds the [`PostgresReplicationSettings`] as JSON. It shows which
-/// settings the server has loaded, and gives them to the next agent.
+/// A custom PostgreSQL parameter that holds the [`PostgresReplicationSettings`] as JSON. The agent
+/// queries it to learn which settings the server has loaded. A restarted agent reads it from
+/// `postgresql.conf` to recover the settings.
 pub(crate) const SETTINGS_PARAMETER: &str = "tiebeam.replication";
 
 /// A custom parameter that shows which revision of the configuration the server has loaded.
@@ -105,8 +106,8 @@ fn replication_parameters(
         (SETTINGS_PARAMETER, serde_json::to_string(settings).unwrap_or_default()),
     ]);
     if upstream.is_none() {
-        // A failover election waits for this standby to replay its WAL, so queries must not delay
-        // the replay.
+        // Cancel queries that conflict with WAL replay immediately. This standby follows no primary
+        // at the moment, and the election of a new primary waits until it has replayed all its WAL.
         parameters.insert("max_standby_archive_delay", "0".to_owned());
         parameters.insert("max_standby_streaming_delay", "0".to_owned());
     }

@@ -1,7 +1,8 @@
 //! Starts, finds, signals and stops the processes of one PostgreSQL server.
 //!
-//! Every process of a server has the data directory as its working directory. That identifies the
-//! processes even if a process id was reused, and excludes zombies.
+//! A process counts as part of the server if its working directory is the server's data directory.
+//! Unlike a stored process id, this test matches neither an unrelated process that has reused the
+//! id, nor a zombie, which has no working directory.
 
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::PostgresInstanceDirectory;
@@ -27,7 +28,8 @@ const STOP_STEPS: [(Signal, Duration); 3] = [
 pub(crate) struct PostmasterProcess {
     data: PathBuf,
     pid: Option<u32>,
-    /// `None` for a server that an earlier agent started.
+    /// The postmaster as a child of this process. It is `None` if an earlier run of the agent, the
+    /// process that supervises PostgreSQL, started the server.
     child: Option<Child>,
 }
 
@@ -47,7 +49,7 @@ fn process_matches_name_and_cwd(pid: u32, program: &str, data: &Path) -> bool {
 
 pub(crate) fn send_signal(pid: u32, signal: Signal) {
     if let Ok(pid @ 2..) = i32::try_from(pid) {
-        // The process may have ended just now.
+        // Ignore errors, because the process may have just exited.
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
@@ -90,7 +92,8 @@ impl PostmasterProcess {
         pids.filter(|pid| process_matches_name_and_cwd(*pid, program, &self.data)).collect()
     }
 
-    /// A number that changes when the startup process moves on to another WAL segment.
+    /// A hash of the name of the WAL segment that PostgreSQL's startup process is replaying. A
+    /// change of the hash shows that replay makes progress.
     pub(crate) fn replay_progress_fingerprint(&self) -> u64 {
         let pid = self.pid.unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
@@ -107,7 +110,8 @@ impl PostmasterProcess {
 
     /// Makes the server load its configuration files again.
     pub(crate) fn reload(&mut self) {
-        // Until it has written its pid file, the postmaster may have no handler for the signal.
+        // Wait for the postmaster's pid file before sending SIGHUP. Until that file exists, the
+        // postmaster may have no handler for the signal.
         let deadline = Instant::now() + Duration::from_secs(2);
         while let Some(pid) = self.running_pid() {
             if self.data.join("postmaster.pid").exists() || Instant::now() > deadline {
@@ -171,7 +175,8 @@ impl PostmasterProcess {
                 let _ = fs::remove_file(lock);
             }
         }
-        // A leftover file `promote` would end recovery without an election.
+        // Remove a leftover `promote` file. PostgreSQL would otherwise promote this standby,
+        // although it has not been elected as primary.
         let _ = fs::remove_file(self.data.join("promote"));
         for name in ["standby.signal", "postgresql.auto.conf"] {
             let path = self.data.join(name);
@@ -180,8 +185,9 @@ impl PostmasterProcess {
         self.spawn(directory, programs, &control.limit_override_options(&input.parameters))
     }
 
-    /// Restarts a primary that has just shut down cleanly. No command-line option overrides its
-    /// limits, so the configured values of `max_connections` and the like take effect.
+    /// Restarts a primary that has just shut down cleanly. Unlike a start as a standby, this start
+    /// does not override `max_connections` and similar limits on the command line. The configured
+    /// values therefore take effect, even if they were lowered.
     pub(crate) fn start_as_primary(
         &mut self,
         directory: &PostgresInstanceDirectory,
@@ -206,7 +212,7 @@ impl PostmasterProcess {
         command.args(options);
         command.stderr(File::create(&log).map_err(format_path_error("create", &log))?);
         // Allow transparent huge pages only while spawning, so that PostgreSQL inherits that
-        // setting. In the agent itself they would only waste memory.
+        // setting. In this supervising process, huge pages would only waste memory.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
         let child = command.spawn();
         let _ = rustix::thread::disable_transparent_huge_pages(true);

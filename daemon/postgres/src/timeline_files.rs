@@ -51,9 +51,10 @@ pub(crate) fn remove_orphan_timeline_history(data: &Path) -> Result<(), String> 
     }
 }
 
-/// Creates empty history files for the timelines between `from` and `epoch`. A promotion takes the
-/// first unused timeline id, which is then `epoch`. The files must stay, because a standby fetches
-/// every history file up to its primary's timeline.
+/// Creates empty history files for the timelines between `from` and `epoch`, the number of the
+/// failover election that this server has won. PostgreSQL promotes a server to the first unused
+/// timeline id, so the new timeline's id is then `epoch`. The files must stay, because a standby
+/// fetches every history file up to its primary's timeline.
 pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Result<(), String> {
     for timeline in from + 1..epoch {
         let path = data.join(format!("pg_wal/{timeline:08X}.history"));
@@ -77,12 +78,13 @@ pub(crate) fn copy_partial_segments(data: &Path) {
 }
 
 /// Copies a partial WAL segment to the name `segment`. A hard link would be unsafe, because
-/// PostgreSQL recycles old segments by renaming them. Two future segments would then share one
-/// file.
+/// PostgreSQL recycles an old segment file by renaming it to a future segment. It could recycle
+/// both links, and then write two different segments into the same file.
 fn copy_segment(partial: &Path, wal: &Path, segment: &str) -> std::io::Result<()> {
     let temporary = wal.join("xlogtemp.agent");
     fs::copy(partial, &temporary)?;
-    // The segment is incomplete, so it must not be archived under this name.
+    // Mark the copy as already archived, so that PostgreSQL does not archive an incomplete segment
+    // under the name of a complete one.
     fs::File::create(wal.join(format!("archive_status/{segment}.done")))?;
     fs::File::open(&temporary)?.sync_all()?;
     fs::rename(&temporary, wal.join(segment))

@@ -79,7 +79,9 @@ async fn reboot_via_ssh(
         Ok(SubprocessOutput { errors, .. }) => {
             print_progress(check_result::sanitize_line(&format!("sent {line} {errors}")))
         }
-        // A machine that shuts down quickly can close the connection before the login is confirmed.
+        // The reboot command may have run although the ssh login appears to have failed.
+        // `run_script` recognizes a successful login by a marker line that the script prints first.
+        // A machine that shuts down quickly can close the connection before that line arrives.
         Err(failure) => print_progress(format!("perhaps sent {line}: {failure}")),
     }
     Ok(true)

@@ -136,8 +136,8 @@ impl SingleDeviceCheckRunner<'_> {
         self.context.with_deadline(probe).await
     }
 
-    /// Runs `compute` through the cache. A result is reused only while the device's entry and
-    /// credentials are unchanged.
+    /// Returns the cached result of a check, or runs `compute` and caches its result. A result is
+    /// reused only while the device's configuration and credentials are unchanged.
     fn run_cached<'a, T: Clone + Send + Sync>(
         &'a self,
         cache: &'a ProbeResultCache<T>,

@@ -19,7 +19,8 @@ pub fn client_builder(url: &str, authority: Option<&str>) -> Result<ClientBuilde
         reqwest::Client::builder().connect_timeout(IDLE_TIMEOUT).read_timeout(IDLE_TIMEOUT);
     let is_secure = url.starts_with("https:");
     let builder = builder.user_agent("tiebeamd").https_only(is_secure);
-    // Plain HTTP must also work on a machine that has no CA certificates.
+    // For plain HTTP without `authority`, use an empty CA list instead of the system's CAs. Such a
+    // client must also work on a machine that has no CA certificates.
     let Some(pem) = authority.or((!is_secure).then_some("")) else { return Ok(builder) };
     let roots = Certificate::from_pem_bundle(tiebeam_proto::pem::text(pem.as_bytes()).as_bytes());
     Ok(builder.tls_certs_only(roots.map_err(error_without_url)?))

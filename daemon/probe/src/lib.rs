@@ -5,9 +5,9 @@
 //! concurrency limits and its result cache. For each device action, the exec shim starts a separate
 //! probe. Secrets are passed only on standard input.
 //!
-//! `parallel_device_poll` splits a read-only request by device, and `device_checker` collects the check
-//! results of one device by ping, TCP, ssh, BMC and site programs. `slurm` queries the scheduler. A
-//! power cycle uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
+//! `parallel_device_poll` splits a read-only request by device, and `device_checker` collects the
+//! check results of one device by ping, TCP, ssh, BMC and site programs. `slurm` queries the
+//! scheduler. A power cycle uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
 //!
 //! This crate is on the request path. A bad response from a device may fail one check, but must
 //! never cause a panic.

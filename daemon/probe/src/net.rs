@@ -27,8 +27,9 @@ pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
     all
 }
 
-/// Resolves a host to its first address. An unknown name is classified as `Failed`, because a DNS
-/// failure reveals nothing about the device.
+/// Resolves a host to its first address. A name that cannot be resolved gives the failure kind
+/// `Failed`, which means that this node could not run the check. A DNS failure does not show that
+/// the device is down.
 pub async fn resolve_first_address(
     host: &str,
     port: u16,
@@ -82,8 +83,8 @@ pub async fn send_datagram_and_await_reply(
         let exchange = async {
             socket.send(request).await?;
             loop {
-                // Check the sender, because a raw socket receives replies from every host until it
-                // is connected.
+                // Check the sender although the socket is connected. A raw socket may have queued
+                // packets from other hosts before `connect` was called.
                 let (length, sender) = socket.recv_from(&mut buffer).await?;
                 if sender.ip() == address.ip() && is_reply(&buffer[..length]) {
                     return io::Result::Ok(());

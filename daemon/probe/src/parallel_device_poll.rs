@@ -92,7 +92,8 @@ impl DevicePollContext {
         }
     }
 
-    /// Queries the BMC. The check `bmc` in the report says whether the session itself succeeded.
+    /// Queries the device's BMC. The report's entry `bmc` says whether connecting, logging in and
+    /// querying succeeded.
     async fn query_bmc(
         &self,
         target: &DeviceConnectionTarget,

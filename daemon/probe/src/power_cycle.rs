@@ -1,6 +1,8 @@
-//! Powers a device off and on within one process, so that no cancellation or failover can come
-//! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
-//! not prove that the power was off.
+//! Powers a device off and on within one process, so that a cancelled job or a master failover
+//! cannot leave the device off between the two requests.
+//!
+//! The BMC's own power cycle command is never used, because its effect cannot be verified. The
+//! power state reads "on" afterwards even if the BMC ignored the command.
 
 use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
@@ -61,8 +63,8 @@ impl MachinePowerController<'_> {
         false
     }
 
-    /// Sends the power-on request and retries on failure. Retrying is safe, because a BMC that is
-    /// busy or denies the login has received no request.
+    /// Sends the power-on request and retries on failure. Retrying is safe, because a failure, such
+    /// as a busy BMC or a denied login, means that the power request itself was never sent.
     async fn send_power_on(&self) {
         let began = Instant::now();
         while let Err(failure) = self.send_power_request(BmcPowerAction::On, 0).await {

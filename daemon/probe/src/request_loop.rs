@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 const UNREADABLE_REQUEST: &str = "this version cannot read the probe request";
 
-/// The probe's nice value. A thousand handshakes and logins must not slow down the daemon's other
-/// calls.
+/// The nice value of the probe process. The process has a low priority, so that the TLS handshakes
+/// and logins of a poll of a thousand devices do not take CPU time from the daemon.
 const NICENESS: i32 = 10;
 /// Time for running polls to finish after the daemon has exited. They still have BMC sessions to
 /// delete.

@@ -15,8 +15,8 @@ const ENTRIES_MAX: usize = 100_000;
 pub struct ProbeCacheAgeLimit {
     /// The time at which the probe request started.
     pub began: Instant,
-    /// The maximum age of a cached result. With zero, even a check that is already running is not
-    /// reused.
+    /// The maximum age of a cached result. Zero forces a new check, even if another request is
+    /// running the same check right now.
     pub max_age: Duration,
 }
 

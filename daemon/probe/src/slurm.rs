@@ -49,7 +49,9 @@ async fn run_slurm_command(
     }
 }
 
-/// Runs `sinfo` and returns the checks `slurm`, `reason` and `since`, keyed by Slurm's node names.
+/// Runs `sinfo` and returns a report for each Slurm node name. A report holds the node's state
+/// (`slurm`), the reason for that state (`reason`), and the time at which the reason was set
+/// (`since`).
 pub async fn query_nodes() -> DevicePollResult {
     let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
     Ok(parse_sinfo(
@@ -106,8 +108,9 @@ pub async fn drain_or_resume(
             "State=DRAIN",
             &format!("Reason={}", slurm_node_state::append_former_reason(our_reason, reason)),
         ],
-        // Drain the node, but keep its existing reason. An administrator may have drained it, even
-        // though Slurm's state name does not show a drain.
+        // Drain the node, but keep its existing reason text. States such as `reboot` and `maint` do
+        // not show whether the node is already drained, so the reason may belong to an
+        // administrator's drain.
         (SlurmDrainRequest::Drain, Some(_)) if !slurm_node_state::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
@@ -126,7 +129,8 @@ pub async fn drain_or_resume(
     action_deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
     if change == SlurmDrainRequest::Resume && state.starts_with("drained") {
         // Set the node to DOWN before resuming it, because Slurm then expects the node to restart.
-        // Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
+        // A rebooted machine may accept ssh logins, and so be resumed, before its slurmd has
+        // started. Slurm would otherwise treat the later start of slurmd as an unexpected reboot.
         run_scontrol_update(node, &["State=DOWN", &reason_arg]).await;
     }
     Ok(run_scontrol_update(node, update).await)

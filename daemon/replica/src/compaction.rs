@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Maximum number of snapshot positions that wait for compaction. When the queue exceeds this
-/// limit, its middle position is discarded.
+/// Maximum number of remembered snapshot positions to which the log has not been compacted yet.
+/// Beyond this limit, the position in the middle of the queue is forgotten, so that the oldest and
+/// the newest ones remain.
 const POSITIONS_MAX: usize = 64;
 
 /// A snapshot's position in the raft log and in the job history.
@@ -42,9 +43,10 @@ pub struct RaftLogCompactionPlanner {
 }
 
 impl RaftLogCompactionPlanner {
-    /// Creates the compaction state for a log that begins after index `floor`. The `snapshot`
-    /// recovered at startup counts as a compaction candidate. Otherwise a node that restarts often
-    /// would never compact its log.
+    /// Creates the compaction state for a log that begins after index `floor`. `snapshot` is the
+    /// snapshot recovered at startup, and counts as the first known one. Compaction needs two known
+    /// snapshots, so without it a node that restarts after every snapshot would never compact its
+    /// log.
     pub fn new(
         own_id: u64,
         floor: u64,
@@ -58,8 +60,8 @@ impl RaftLogCompactionPlanner {
         }
     }
 
-    /// Records a new local snapshot. All records that it covers must be durable in this node's
-    /// history.
+    /// Registers a snapshot that this node has taken. The job history records that the snapshot's
+    /// log entries produced must already be durable on this node.
     pub fn on_snapshot_taken(&mut self, position: SnapshotCompactionPoint) {
         if self.positions.back().is_some_and(|newest| newest.index >= position.index) {
             return;
@@ -98,8 +100,8 @@ impl RaftLogCompactionPlanner {
         Some(position)
     }
 
-    /// Number of log entries that are retained only because no majority has their history records
-    /// on disk yet.
+    /// Number of raft log entries that cannot be compacted yet, only because the job history
+    /// records that they produced are not on the disks of a majority of voters.
     pub fn entries_awaiting_history_quorum(&self) -> u64 {
         let older = self.positions.len().checked_sub(2).and_then(|nth| self.positions.get(nth));
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))
@@ -107,10 +109,10 @@ impl RaftLogCompactionPlanner {
 
     /// Whether a majority of voters has durably stored the job history records up to `position`.
     ///
-    /// A voter counts if its records start no later than this node's newest contiguous range. Older
-    /// records are not required, because keeping the log could not restore them. Only installing a
-    /// snapshot leaves a gap in the history, so all gaps of this node lie before its first log
-    /// entry.
+    /// A voter need not have the whole history. It counts if its records start no later than this
+    /// node's newest contiguous range of records. Any gap before that range was left by installing
+    /// a snapshot, which also discarded this node's log. The current log therefore cannot reproduce
+    /// the older records, and delaying its compaction would not protect them.
     fn is_history_durable_on_majority(
         &self,
         position: &SnapshotCompactionPoint,

@@ -1,4 +1,4 @@
-//! The traits through which the replica reaches disk, clock and randomness, so that tests can
+//! The traits through which the replica reaches disk and randomness, so that tests can
 //! replace them.
 //!
 //! The replica does no I/O itself. The daemon implements these traits for the real machine, and
@@ -8,9 +8,9 @@
 
 pub mod memory_disk;
 
-/// All crash points, in the order in which a write batch passes them. The `log.*` and `snapshot.*`
-/// points are in this crate's storage code, and the others are in the code that drives the node. A
-/// test crashes a node at each point.
+/// The names of all places at which a test can inject a crash (crash points), in the order in which
+/// a write batch passes them. The `log.*` and `snapshot.*` points are in this crate's storage code,
+/// and the others are in the code that drives the node. A test crashes a node at each point.
 pub const CRASH_POINTS: [&str; 16] = [
     "persist.before",
     "log.write.before",

@@ -1,6 +1,6 @@
 //! The voters and learners of the raft group, and changes to them.
 //!
-//! The raft node calls [`Membership::with_change`] to reject an invalid change before it is
+//! The raft node calls [`RaftMembership::with_change`] to reject an invalid change before it is
 //! proposed. The apply thread calls it to track the membership at each applied index, which
 //! snapshots store. Members change one at a time, without joint consensus.
 

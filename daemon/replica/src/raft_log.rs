@@ -68,8 +68,9 @@ pub struct RecoveredRaftLog {
     pub floor: RaftLogPosition,
     /// All entries in order.
     pub entries: Vec<RaftLogEntry>,
-    /// Number of bytes discarded after the last valid record. Recycled segments are not counted,
-    /// because their old content cannot be distinguished from a torn write.
+    /// Number of bytes of a torn write that were discarded after the last valid record. Segment
+    /// files that were reused are not counted, because leftovers from their previous use look like
+    /// a torn write.
     pub torn_bytes: u64,
 }
 
@@ -292,8 +293,9 @@ impl<D: Disk> RaftLogWriter<D> {
         }
         let droppable = self.sealed.front().is_some_and(|oldest| oldest.max_index <= index);
         if droppable && self.current.unsynced {
-            // Sync the current segment before dropping older ones. Its first record holds the log's
-            // start position and the hard state, which recovery then needs.
+            // Sync the current segment before deleting older ones. Once they are gone, recovery can
+            // read the log's start position and the hard state only from the first record of the
+            // current segment.
             self.poisoned = true;
             self.sync_active_segment().map_err(|source| {
                 let path = self.current.path.clone();
@@ -404,10 +406,11 @@ impl<D: Disk> RaftLogWriter<D> {
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
-        // Write the hard state before the entries, because a torn write that keeps a new term but
-        // loses its entries is harmless. A new commit index without its entries would commit the
-        // stale entries that they replace. So this first hard state has a capped commit index, and
-        // a second one after the entries has the real value.
+        // Write the hard state twice, so that a torn write is safe. The first copy precedes the
+        // entries, so that no entry is on disk without its term. Its commit index is capped below
+        // the new entries. Otherwise a write that is torn after this copy would mark as committed
+        // the stale entries that the new ones were to replace. The second copy follows the entries
+        // and has the real commit index.
         let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
         if let Some(hard_state) = &batch.hard_state {
@@ -522,7 +525,8 @@ fn take_recovered_log(found: &mut RaftLogScanResult) -> RecoveredRaftLog {
     let replay = std::mem::take(&mut found.replay);
     let last = replay.last_position().index;
     let mut hard_state = replay.hard_state;
-    // A torn batch may have persisted its hard state but not its entries.
+    // Cap the commit index at the last recovered entry. A write that was torn by a crash may have
+    // persisted a hard state, but not all the entries that its commit index covers.
     hard_state.commit = hard_state.commit.min(last);
     RecoveredRaftLog {
         hard_state,

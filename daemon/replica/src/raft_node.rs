@@ -70,17 +70,18 @@ pub struct RaftNode {
     unpersisted: VecDeque<UnpersistedRaftBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
-    /// The last index that the caller has applied. Raft's own applied index may be lower, because
-    /// it must not exceed the persisted index. That happens if a received snapshot is applied
-    /// before the log's reset to that snapshot is persisted.
+    /// The last index that the state machine has applied. The applied index reported to raft may be
+    /// lower, because raft does not allow it to exceed the persisted index. The two differ if a
+    /// snapshot from the leader is applied before the log write that records this snapshot is on
+    /// disk.
     applied: u64,
     /// Index of the last snapshot received from a leader.
     installed_index: u64,
     batch_count: u64,
     ready_number: u64,
-    /// A hard state whose commit index is not in any write batch yet. Only a conf change waits for
-    /// the commit index to be durable. Otherwise the hard state is written with the next batch, or
-    /// on its own at the next tick.
+    /// A hard state whose new commit index has not been passed to the log writer yet. The write is
+    /// deferred, because only a conf change needs its commit index on disk before it is applied.
+    /// The hard state is written with the next batch, or on its own at the next tick.
     commit_unwritten: Option<HardState>,
     /// Committed entries that must not be applied yet, because they contain or follow a conf change
     /// whose commit index is not on disk. Each group has the number of the write batch that it
@@ -281,8 +282,9 @@ impl RaftNode {
         self.ticks += 1;
         self.update_disk_stall_state();
         if self.membership.is_only_voter(self.settings.raft_id) && !self.is_leader() {
-            // Do not tick raft here. The election that a tick starts would panic unless the whole
-            // log is persisted.
+            // Do not tick raft on a sole voter that is not the leader yet. A tick could start an
+            // election, in which raft panics unless the whole log is persisted.
+            // `campaign_if_only_voter` checks that condition first.
             self.campaign_if_only_voter();
         } else {
             self.tick_with_seeded_timeout();
@@ -420,8 +422,8 @@ impl RaftNode {
         self.transfer_leadership(None);
         let messages = std::mem::take(&mut self.raw.raft.msgs);
         if self.is_leader() && self.new_term_batch.is_none() {
-            // As in normal operation, a leader may send these messages without waiting for its own
-            // disk.
+            // Send the messages for the leadership transfer at once. Raft allows a leader to send
+            // messages without waiting for its own log write.
             self.emit_messages(
                 messages.into_iter().map(|message| OutgoingRaftMessage { message }).collect(),
             );
@@ -474,8 +476,8 @@ impl RaftNode {
             return self.halt(RaftHaltReason::LogsDiffer { index });
         }
         if let Err(error) = self.step_with_priority_exemptions(message) {
-            // This happens for a response from a member that has been removed, or for a dropped
-            // read.
+            // Raft returns an error for a response from a removed member, and for a read request
+            // that it drops.
             tracing::debug!(from, ?kind, %error, "raft did not take a message");
         }
     }

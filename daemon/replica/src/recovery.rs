@@ -17,8 +17,10 @@ use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 pub const LOG_FOLDER: &str = "log";
 /// Folder of the snapshots, inside the data folder.
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
-/// Position of a new cluster's first snapshot. It is not zero, because a joining member would then
-/// replay conf changes on an empty membership, which makes raft panic.
+/// Position of a new cluster's first snapshot. The index is not zero, so the log never starts at
+/// the first index, and raft must send a joining member a snapshot, which contains the membership.
+/// Without a snapshot, the member would replay the log's conf changes on an empty membership, which
+/// makes raft panic.
 pub const FIRST_POSITION: RaftLogPosition = RaftLogPosition { index: 1, term: 1 };
 
 /// Number of entries per batch when a log is rewritten.
@@ -154,9 +156,12 @@ pub fn recover_data_folder<D: Disk + Clone>(
     Ok(RecoveredRaftStorage { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
-/// Resets the log if it does not contain the snapshot's position. A snapshot from the leader is
-/// stored before the log is reset, so a crash in between leaves the reset to be done here. The
-/// rename of the snapshot's file may not be durable either, so its directory is synced first.
+/// Resets the log to begin after the snapshot, if the log does not contain the snapshot's position.
+/// That happens if the node crashed after storing a snapshot from the leader, but before resetting
+/// its log.
+///
+/// The snapshot directory is synced before the reset. The crash may have left the snapshot's rename
+/// unsynced, and a power cut could otherwise lose both the snapshot and the old entries.
 fn align_log_with_snapshot<D: Disk>(
     disk: &mut D,
     log: &mut RaftLogWriter<D>,
@@ -190,8 +195,9 @@ fn align_log_with_snapshot<D: Disk>(
     Ok(RaftNodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
 }
 
-/// Durably writes a new log with `content` into a directory that has no log. The offline repair of
-/// a single entry uses this, and then replaces the old log with the new log.
+/// Durably writes a new log with `content` into a directory that has no log. The offline repair
+/// tool uses this to replace one log entry: it writes a corrected copy of the whole log, and then
+/// swaps that copy for the old log.
 pub fn write_replacement_log<D: Disk>(
     disk: D,
     folder: &str,

@@ -86,7 +86,7 @@ pub struct RaftTestDriverSettings {
     pub log: RaftLogSettings,
     /// Entries between snapshots (100,000 in production).
     pub snapshot_every: u64,
-    /// The random seed for segment generations and nonces.
+    /// The seed of the random numbers that the log writer stores in segment headers and records.
     pub seed: u64,
 }
 

@@ -4,7 +4,8 @@
 //! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles
 //! most of it again. This crate instantiates it once, at a lower optimisation level than the core
 //! (see the workspace's `Cargo.toml`). That is fast enough, because a schema is evaluated only when
-//! a value below it changes. Errors never include a value, because it may be a secret.
+//! a configuration value that it governs changes. Errors never include a value, because the value
+//! may be a secret.
 
 use serde_json::{Value, json};
 

@@ -10,7 +10,8 @@ impl Authenticator {
         self.record_audit_event(AccessAuditEventKind::Denied, user, source, Some(object));
     }
 
-    /// Audits a login that failed outside [`Authenticator::login`], with a wrong one-time secret.
+    /// Audits a failed login that did not go through [`Authenticator::login`]. The caller presented
+    /// a wrong one-time secret, which a new user needs to set a first password.
     pub fn audit_failed_login(&self, user: &str, source: &str) {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, None);
     }

@@ -64,9 +64,10 @@ type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditEventAggregationOptions {
-    /// The last applied raft log index, which is stored with the audit record. If it is set, the
-    /// first of several identical events is recorded immediately. It is `None` if the cluster's
-    /// feature level does not support immediate records.
+    /// The raft log index that this node had applied when the event happened, which is stored with
+    /// the audit record. If it is set, the first of several identical events is recorded
+    /// immediately instead of at the end of the aggregation window. It is `None` while some member
+    /// runs a version that does not support this.
     pub after: Option<u64>,
     /// Whether the event names an existing user. Such an event gets an audit record with the user's
     /// name even if `SOURCES_MAX` is exceeded, so that a flood of requests cannot hide an attack on
@@ -80,7 +81,10 @@ struct RepeatedAuditEventAggregate {
     time: Time,
     object: Option<String>,
     count: u64,
-    /// For failed logins: whether a successful login has followed them.
+    /// Whether these aggregated events are failed logins, and the same user has since logged in
+    /// successfully from the same source. Such a login causes the count of failures to be recorded
+    /// before the aggregation window ends. The flag prevents that from happening twice in one
+    /// window.
     is_followed: bool,
 }
 
@@ -91,8 +95,10 @@ pub struct AuditBuffer {
     /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// The last time at which the once-a-minute summary of `suppressed` events was due.
-    /// `minute_since_ms` cannot time the summary, because a flood of events keeps resetting it.
+    /// The time at which the last summary record was due. Once a minute, such a record counts the
+    /// events that got no audit record of their own (`suppressed`). The timer `minute_since_ms`
+    /// cannot serve for this. An incoming event restarts that timer as soon as it expires, so
+    /// during a flood of events the summary would never be due.
     sum_due_ms: u64,
     /// A summary of the events that got no audit record of their own: their number, the time of the
     /// first one, and the log index that was applied at that time.
@@ -100,12 +106,13 @@ pub struct AuditBuffer {
 }
 
 impl AuditBuffer {
-    /// Adds an audit event. `object` is the requested job or method. Each denied job or method gets
-    /// its own record. For other event kinds, identical events share a record, which stores the
-    /// `object` of the first event.
+    /// Adds an audit event. `object` is the job, method, path or API token that the event concerns.
+    /// Denials, reads of secrets and events of API tokens get a separate record for each `object`.
+    /// For other events, the `object` is not compared, and the shared record stores that of the
+    /// first event.
     ///
-    /// `after` is the last applied log index. If it is set, the first of several identical events
-    /// is returned as a record immediately, and only the repeats are counted.
+    /// `after` is the last applied raft log index. If it is set, the first of several identical
+    /// events is returned as a record immediately, and only the repeats are counted.
     ///
     /// `now_ms` is monotonic, and `time` is the record's timestamp. `source` is `unix:…` or an
     /// address. A port is ignored, because it would make each connection a separate source.

@@ -32,19 +32,22 @@ const ID_SEPARATOR: char = '/';
 #[serde(deny_unknown_fields)]
 pub struct BearerTokenClaims {
     pub user: String,
-    /// The user's credential revision at the time the token was issued.
+    /// The user's credential revision when the token was issued. That counter increases with each
+    /// change of the user's password, rights or login status, which invalidates the token.
     #[serde(rename = "revision")]
     pub credential_revision: u64,
     /// The expiry, in microseconds of cluster time.
     #[serde(rename = "expires")]
     pub expires_us: u64,
-    /// The token's id, which State stores if the token is revoked.
+    /// The token's id. Revoking the token adds this id to a list in the replicated state.
     pub id: String,
-    /// Set only for a console session. Older versions reject a token with this field.
+    /// Ties the token to one browser. It is set only for a session of the web console. Older daemon
+    /// versions reject a token with this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<BearerTokenBrowserBinding>,
-    /// Wall-clock time minus cluster time when the token was issued. Versions before feature level
-    /// 9 reject this field.
+    /// Wall-clock time minus cluster time when the token was issued. Cluster time stands still
+    /// while the cluster is off, so this offset is needed to count downtime towards the token's
+    /// expiry. Daemon versions that do not support feature level 9 reject this field.
     #[serde(default, rename = "wall", skip_serializing_if = "Option::is_none")]
     pub wall_offset_us: Option<i64>,
 }
@@ -90,14 +93,16 @@ impl BearerTokenClaims {
         })
     }
 
-    /// The current time for this token's expiry check. This is the cluster time, advanced by the
-    /// wall clock to include periods in which the cluster was shut down.
+    /// The current time for this token's expiry check. It is based on cluster time, the clock that
+    /// the raft log carries. That clock stands still while the cluster is off, so the downtime
+    /// since the token was issued is measured with the wall clock and added.
     fn now_including_downtime_us(&self, now: ClusterAndWallTime) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
-    /// The cluster time at which the token expires, assuming that the cluster stays on.
+    /// The token's expiry in cluster time, the clock that the raft log carries. The result assumes
+    /// no further downtime, because that clock stands still while the cluster is off.
     pub fn expiry_us(&self, now: ClusterAndWallTime) -> u64 {
         now.clock_us + self.expires_us.saturating_sub(self.now_including_downtime_us(now))
     }
@@ -119,7 +124,8 @@ impl BearerTokenClaims {
     }
 }
 
-/// The id of the login from which a token was derived, or the token's own id.
+/// For the token of a web console session, returns the id of the login token from which it was
+/// derived. For any other token, returns `id` itself.
 fn root_token_id(id: &str) -> &str {
     id.split_once(ID_SEPARATOR).map_or(id, |(root, _)| root)
 }

@@ -76,8 +76,9 @@ impl VerifiedCredentialCache {
         password: &str,
         credential_revision: u64,
     ) -> LoginCacheKey {
-        // The encoding is unambiguous, because a user name has no zero byte and the revision has a
-        // fixed length.
+        // Separate the fields with zero bytes. Different credentials cannot produce the same HMAC
+        // input, because a user name contains no zero byte and the revision at the end has a fixed
+        // length.
         let mut mac = hmac::Context::with_key(&self.secret);
         mac.update(user.as_bytes());
         mac.update(&[0]);

@@ -16,9 +16,10 @@ use std::{
 pub const PAIRS_MAX: usize = 10_000;
 /// The age in milliseconds after which failures are ignored.
 pub const FAILURE_TTL_MS: u64 = 600_000;
-/// The response delay after each consecutive login failure. The last delay applies to all further
-/// failures. Even the first delay is long enough to hide whether the user has a password hash, and
-/// of which kind.
+/// The response delay after each consecutive login failure, measured from the arrival of the
+/// request. The last delay applies to all further failures. Even the first delay exceeds the usual
+/// time for verifying a password, so the response time does not reveal whether the user has a
+/// password hash, or of which kind.
 const DELAYS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),

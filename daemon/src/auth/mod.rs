@@ -41,13 +41,14 @@ use tiebeamd_front::service_trait::{
 };
 use tokio::sync::Semaphore;
 
-/// Number of retries when the caller's source has too many logins in progress. The retries take 0.6
-/// s in total, so the response comes within 2 s even after a wait in the password hashing queue.
+/// Number of times that a login tries again to start while too many logins from the same network
+/// are in progress. The retries take 0.6 s in total. The login is therefore answered within 2 s,
+/// even if it then also waits in the password hashing queue.
 const SLOT_RETRIES: u32 = 30;
 const SLOT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Limits on concurrent lookups of OS users, and their timeout. A hung directory server must not
-/// take all threads.
+/// The limit of concurrent lookups of OS user names, and their timeout. Without them, a hung
+/// directory server such as LDAP could tie up all blocking threads.
 const NAME_LOOKUPS_MAX: usize = 2;
 const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -89,11 +90,11 @@ pub trait UserAccountLookup: Send + Sync {
     fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken>;
     /// The current time, against which token expiry is checked.
     fn now(&self) -> ClusterAndWallTime;
-    /// The cluster's feature level.
+    /// The cluster's feature level, a version number for the behaviour that all members support.
     fn feature_level(&self) -> u32;
-    /// The last applied log index, for an audit event that is recorded immediately because it is
-    /// the first of several identical ones. `None` if the cluster's feature level does not support
-    /// such immediate records.
+    /// The last applied raft log index, which is stored with an audit event. If it is present, the
+    /// first of several identical events is recorded immediately instead of being aggregated.
+    /// Returns `None` while some member runs a version that does not support this.
     fn immediate_audit_log_index(&self) -> Option<u64>;
 }
 
@@ -131,9 +132,10 @@ pub struct Authenticator {
     passwords: PasswordService,
     /// Successful password verifications.
     cache: VerifiedCredentialCache,
-    /// Recently audited logins by methods that send their credentials with every request, such as
-    /// client certificates. It keeps each request from being audited as a new login. It is separate
-    /// from `cache`, so that an entry can never count as a verified password.
+    /// The logins that were audited recently, for authentication methods that send credentials with
+    /// every request, such as client certificates. This cache keeps each request from being audited
+    /// as a new login. It is separate from the password cache `cache`, so that its entries can
+    /// never count as verified passwords.
     audited: VerifiedCredentialCache,
     throttle: Mutex<LoginThrottle>,
     /// Limits concurrent logins to file buckets. It is separate from `throttle`, so that bucket
@@ -240,7 +242,8 @@ impl Authenticator {
     ) -> Result<AuthenticatedLogin, LoginDenied> {
         let began = Instant::now();
         let network = LoginThrottleSubnet::from_source(source);
-        // An invalid user name is not stored, because it may be a password.
+        // Replace a malformed user name with an empty one, so that it never reaches the audit
+        // trail. The caller may have typed a password into the name field.
         let user = if is_user_name(user_input) { user_input } else { "" };
         let account = self.users.account_by_name(user);
         let revision = account.as_ref().map_or(0, |account| account.credential_revision);
@@ -249,8 +252,8 @@ impl Authenticator {
         let password = Arc::new(password);
         let mut rehash_wanted = false;
         let verify = || async {
-            // If too many attempts are in progress, return `Busy`. An unverified password must not
-            // count as wrong.
+            // Return `Busy` rather than `Wrong` if too many login attempts are in progress. The
+            // password has not been checked yet, so the attempt must not count as a failed login.
             let Some(_attempt) =
                 LoginThrottleSlotGuard::begin(&self.throttle, user, &network).await
             else {
@@ -347,8 +350,9 @@ impl Authenticator {
         source: &str,
     ) -> Result<AuthenticatedCaller, LoginDenied> {
         let network = LoginThrottleSubnet::from_source(source);
-        // A failed attempt counts towards the concurrency limit until its delay has passed. Bucket
-        // passwords have no slow hash, so nothing else limits the rate of guesses.
+        // Hold the throttle's slot until the delay for a wrong password has passed. Passwords of
+        // file buckets are checked without a slow hash, so the limited number of slots is the only
+        // bound on the rate of guesses.
         let login = format!("{user} {password_key}");
         let slot = LoginThrottleSlotGuard::begin(&self.bucket_throttle, &login, &network).await;
         let _slot = slot.ok_or(LoginDenied::Busy)?;
@@ -444,7 +448,8 @@ impl Authenticator {
     ) -> Result<AuthenticatedLogin, LoginDenied> {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
-            // The machine's root is always the cluster's root, regardless of `login_enabled`.
+            // Uid 0 on this machine always logs in as the cluster's user `root`, even if that
+            // account's `login_enabled` is false.
             self.users.account_by_name(ROOT)
         } else {
             match self.users.account_by_uid(uid).filter(|account| account.enabled) {
@@ -522,9 +527,9 @@ impl Authenticator {
 
     fn spool_audit_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
-            // Pass the applied log index (`record.after`) to the spool separately, and clear it in
-            // the record. Below cluster feature level 3, an audit record must not contain this
-            // field.
+            // Remove the applied log index (`after`) from the audit record, and queue it beside the
+            // record instead. The record must not contain this field while older members may not
+            // support it, which is the case below feature level 3.
             let after = record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,

@@ -28,7 +28,8 @@ const COST: Argon2Cost = Argon2Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1
 /// The maximum cost of an imported hash, which takes about 0.3 s on one core.
 const COST_MAX: Argon2Cost = Argon2Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
 /// The allowed rounds of an imported crypt hash, from glibc's minimum to about 0.8 s on one core.
-/// Ansible's `hash_password_param` uses 656,000. The first login replaces the hash with argon2id.
+/// The maximum admits hashes from Ansible's `password_hash` filter, which uses 656,000 rounds. That
+/// cost is paid only until the user's first login, which replaces the hash with argon2id.
 const ROUNDS: std::ops::RangeInclusive<u32> = sha_crypt::Params::ROUNDS_MIN..=800_000;
 /// Maximum wait for a hashing slot, chosen so that a login is answered within 2 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -146,8 +147,9 @@ impl PasswordService {
     }
 }
 
-/// Runs `work` on a blocking thread, which holds the hashing permit. The caller cannot hold the
-/// permit, because the work continues if the caller is cancelled.
+/// Runs `work` on a blocking thread, which holds the permit that limits concurrent password hashes.
+/// If the async caller held the permit, cancelling the caller would release it while the hash is
+/// still being computed.
 async fn run_blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,

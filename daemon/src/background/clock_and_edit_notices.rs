@@ -15,9 +15,9 @@ use tiebeam_core::raft_proposal::Body;
 const TRIES: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Reports to the master when this node's wall clock becomes suspect or trusted again, and when a
-/// clock offset that an operator accepted has been corrected. The function is called periodically,
-/// so a lost notice is sent again.
+/// Tells the master when this node starts or stops suspecting that its wall clock is wrong. It also
+/// reports when a clock whose offset an operator accepted with `clock_accept` is correct again. The
+/// function is called periodically, so a lost report is sent again.
 pub async fn report_clock_status(engine: &Engine) {
     let state = engine.applied.state();
     let own = engine.identity.node_id;
@@ -27,8 +27,9 @@ pub async fn report_clock_status(engine: &Engine) {
     }
     let off_s = clocks.suspect_offset_us(&state).map(|off_us| off_us / 1_000_000);
     let known = state.clocks.get(&own).copied().unwrap_or_default();
-    // If an operator accepted this clock's offset, the acceptance ends once the clock is correct.
-    // Should the same offset occur again, the clock is suspect again.
+    // An operator can silence the warning about a wrong clock with the job `clock_accept`. That
+    // acceptance ends once the clock is correct, so that the warning returns if the same offset
+    // occurs again.
     let is_corrected = known.accepted_us.is_some() && clocks.is_own_clock_accurate(&state);
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(

@@ -1,4 +1,5 @@
-//! Records events for clock steps, lasting problems and changes of leadership.
+//! The loop that detects cluster events and records them in the history: jumps of the wall clock,
+//! health problems that persist, and changes of leadership.
 
 use super::health::{NodeHealthProblem, collect_health_problems};
 use super::leadership_events::{LeadershipTracker, clock_step_event};
@@ -12,8 +13,9 @@ use std::time::{Duration, Instant};
 use tiebeam_core::node_audit_events::{CLOCK_SLACK_US, NodeObservedClusterEvent};
 use tiebeam_proto::time::Time;
 
-/// The normal poll interval. The shorter `POLL_SOON` applies while this node has won an election
-/// but is not the master yet.
+/// The normal interval between checks for events. The shorter `POLL_SOON` applies while this node
+/// has won a raft election but has not yet applied the first entry of its term, which makes it the
+/// master.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
 /// The interval at which this process records on disk that it is still running.
@@ -37,8 +39,9 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
             observed_event_sender::spool_event(&engine, clock_step_event(&engine, step_us));
         }
         leadership.poll_and_record_events(&engine).await;
-        // Record that this node is alive on a blocking thread, one write at a time, so that a hung
-        // disk neither blocks this task nor ties up more threads.
+        // Record on disk that this daemon is still running. The write runs on a blocking thread,
+        // and only one runs at a time, so that a hung disk neither blocks this task nor ties up
+        // more threads.
         if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
             (touched, touching) = (
                 Instant::now(),

@@ -44,8 +44,8 @@ pub enum ClusterYamlWriteError {
     Folder(PathBuf, #[source] std::io::Error),
 }
 
-/// Caches the rendered children of each section by hash, because most of a configuration is
-/// unchanged in the next revision.
+/// Caches the YAML text of each second-level entry of the configuration, with the hash of its
+/// content. Most entries are unchanged in the next revision and need not be rendered again.
 #[derive(Default)]
 struct ConfigYamlRenderCache(BTreeMap<(ConfigMapKey, ConfigMapKey), (Hash, String)>);
 

@@ -1,5 +1,6 @@
-//! Measures the free disk space once a second. When the emergency reserve file had to be released,
-//! it requests a snapshot and a leadership transfer.
+//! Measures the free disk space once a second. When the disk is almost full, the daemon frees space
+//! by releasing a file that it preallocated as an emergency reserve. This loop then requests a raft
+//! snapshot, so that the log can be compacted, and transfers leadership to another node.
 
 use crate::engine::Engine;
 use std::sync::Arc;

@@ -1,10 +1,12 @@
-//! Measures the history, truncates it to its size limit, and prunes the records of read jobs.
+//! Measures the job history, truncates it to its size limit, and prunes the records of read-only
+//! jobs.
 //!
 //! The master decides on a truncation from its own disk usage and proposes it as a log entry. All
-//! nodes therefore have the same retention floor, and job ids below the floor are unknown
-//! everywhere. Pruning of read jobs' records is decided from State and cluster time. Other nodes
-//! only measure and warn. This module deletes nothing. The history thread deletes the records once
-//! a snapshot with the new floor is durable.
+//! nodes therefore agree on the oldest retained record (the retention floor), and ids of older jobs
+//! are unknown everywhere. The records of read-only jobs are pruned by their age and number,
+//! according to the replicated state. Other nodes only measure and warn. This module deletes
+//! nothing. The history's writer thread deletes the records once a snapshot with the new floor is
+//! durable.
 
 use crate::engine::Engine;
 use std::sync::Arc;
@@ -65,7 +67,7 @@ fn is_near_history_size_limit(bytes: u64, bytes_max: u64) -> bool {
     bytes >= bytes_max / 100 * WARN_PERCENT
 }
 
-/// Proposes a higher retention floor if the history exceeds its size limit.
+/// Proposes to delete the oldest records if the job history exceeds its size limit.
 async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
     let Some((floor_index, floor_previous)) =
         engine.history.retention_floor_for_size_limit(bytes_max)
@@ -91,9 +93,10 @@ async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
     }
 }
 
-/// Returns the value of the second hash chain (over record digests) just before `floor`, the oldest
-/// record to retain. Computing it reads all records that are being dropped, which amount to one
-/// segment per truncation.
+/// Returns the value of the history's digest chain just before `floor`, the oldest record to
+/// retain. That hash chain covers the digest of each record, and after the truncation it is
+/// verified from this value on. Computing the value reads all records that are being dropped, about
+/// one segment file per truncation.
 async fn digest_chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     let history = engine.history.clone();
     let link = tokio::task::spawn_blocking(move || history.digest_chain_link_before(floor)).await;
@@ -103,7 +106,7 @@ async fn digest_chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Opt
     })
 }
 
-/// Proposes to prune the records of read jobs that exceed the age or count limit.
+/// Proposes to prune the history records of read-only jobs that exceed the age or count limit.
 async fn propose_pruning_read_jobs(engine: &Engine) {
     let Some(cut) =
         engine.applied.state().proposal_to_prune_read_jobs(engine.applied.cluster_time_us())

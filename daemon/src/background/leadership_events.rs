@@ -74,7 +74,8 @@ fn time_since_contact(engine: &Engine, member: u64) -> Duration {
 }
 
 impl LeadershipTracker {
-    /// Whether this node has won an election and is not the master yet.
+    /// Whether this node has won a raft election but is not the master yet. A leader becomes the
+    /// master once it has applied the first entry of its term.
     pub fn is_becoming_master(&self) -> bool {
         self.elected.is_some()
     }
@@ -86,9 +87,9 @@ impl LeadershipTracker {
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
-        // Do nothing until there is a master, so that the tracked outages are kept. Only a master
-        // records events, so an outage that was seen to end earlier would never get the `back`
-        // event that marks its end.
+        // Do nothing while there is no master, so that the tracked outages stay open. Only a master
+        // records events. If this node closed an outage now, the `back` event that marks the end of
+        // the outage would never be recorded.
         if role.leader.is_none() || (role.leads && !is_master) {
             return;
         }
@@ -129,8 +130,9 @@ impl LeadershipTracker {
         if reason == "silent" {
             self.get_or_start_member_outage(engine, before);
         }
-        // Sample the previous master's clock again. The last sample may be seconds old, and the
-        // clock may have been set since.
+        // Ask the previous master for its current wall clock, so that a difference from this new
+        // master's clock can be recorded as an event. The reading that this node already has may be
+        // seconds old, and somebody may have set the previous master's clock since.
         if let Ok(Ok(facts)) =
             tokio::time::timeout(CLOCK_WAIT, request_member_status(cluster, before)).await
         {

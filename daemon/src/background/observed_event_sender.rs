@@ -27,8 +27,8 @@ pub fn spool_event(engine: &Engine, event: NodeObservedClusterEvent) {
     spool_event_after_index(engine, engine.applied.state().applied, event);
 }
 
-/// Queues an event for the history, ordered after the log index `after`. While the cluster is below
-/// feature level 3, which introduced events, they stay in the spool file and are not sent.
+/// Queues an event for the history, ordered after the raft log index `after`. Events stay in the
+/// spool file until all members run a version that can store them (feature level 3).
 pub fn spool_event_after_index(engine: &Engine, after: u64, event: NodeObservedClusterEvent) {
     drop(engine.observations.append_observations(after, vec![NodeAuditEvent::Event(event)]));
 }
@@ -57,8 +57,8 @@ pub async fn run_observation_sender(engine: Arc<Engine>) {
     }
 }
 
-/// Proposes all pending observations at shutdown. Those that no master accepts stay in the spool
-/// file.
+/// Proposes all spooled events and audit records at shutdown. Those that no master accepts stay in
+/// the spool file.
 pub async fn flush_at_shutdown(engine: &Engine) {
     engine.auth.spool_aggregated_audit_records(true);
     if !propose_pending_observations(engine).await {
@@ -70,8 +70,8 @@ pub async fn flush_at_shutdown(engine: &Engine) {
     }
 }
 
-/// Proposes the pending observations. Returns false if no master accepts them, or if they are not
-/// applied in time.
+/// Proposes the spooled events and audit records. Returns false if no master accepts them, or if
+/// they are not applied in time.
 async fn propose_pending_observations(engine: &Engine) -> bool {
     let own = engine.identity.node_id;
     loop {
@@ -99,8 +99,8 @@ async fn propose_pending_observations(engine: &Engine) -> bool {
     }
 }
 
-/// Proposes only the audit records. Below feature level `RECORDED`, the cluster accepts no other
-/// observations.
+/// Proposes only the spooled logins and denied calls, and leaves the events in the spool. This is
+/// used until all members run a version that can store events (feature level `RECORDED`).
 async fn propose_audit_records(engine: &Engine) -> bool {
     loop {
         let facts_to_send = engine.observations.next_audit_record_batch();

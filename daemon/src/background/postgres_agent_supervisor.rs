@@ -84,8 +84,9 @@ fn build_agent_input(
     let raft_id = state.members.get(&node)?.raft_id;
     let has_master = engine.cluster.online_leader().is_some();
     let spec = PostgresInstanceSpec::for_node(database, node, raft_id, has_master)?;
-    // After `recover` or `restore`, a database is frozen (held) and may have lost its passwords.
-    // Its agents need no passwords in that state, so empty ones are used.
+    // After a cluster `recover` or `restore`, a database is left untouched until an operator runs
+    // `db_failover`, and its passwords may be lost. Its agent processes need no passwords during
+    // that time, so empty ones are used.
     let passwords =
         postgres_child_process::decrypt_database_passwords(engine, state, &database.name);
     let passwords =
@@ -120,8 +121,9 @@ async fn keep_agent_running(
 ) {
     while let Err(error) = run_agent_process(&engine, &id, &mut inputs).await {
         tracing::warn!(database = id, %error, "a database's agent has ended, and is started again");
-        // Keep the agent's last status. The master treats the instance as failed if no new agent
-        // updates that status in time.
+        // Restart the agent after a delay, and leave the last status of its PostgreSQL instance in
+        // place meanwhile. If no restarted agent refreshes that status in time, the master treats
+        // the instance as failed.
         if !engine.sleep_unless_stopped(RESTART_DELAY).await || inputs.has_changed().is_err() {
             break;
         }

@@ -20,8 +20,9 @@ impl ClusterWideApplyWaiters {
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Drop abandoned waiters, which would accumulate while a member is stalled. All waiters
-        // have the same timeout, so the abandoned ones are at the front.
+        // Drop the waiters whose callers have timed out, which would otherwise accumulate while a
+        // member is stalled. Checking the front of the map is enough. The waiters with the lowest
+        // log indexes are the oldest, and all have the same timeout, so they expire first.
         while waiting.by_index.first_entry().is_some_and(|first| first.get().is_closed()) {
             waiting.by_index.pop_first();
         }

@@ -27,7 +27,9 @@ pub struct ClockSkewMonitor {
     own: u32,
     started: Instant,
     started_us: i64,
-    /// Each node's wall clock at the instant `started`, in microseconds, by node id.
+    /// Each node's reported wall clock, calculated back to the monotonic instant `started`, in
+    /// microseconds and by node id. The common instant makes readings from different times
+    /// comparable.
     baselines_us: Mutex<BTreeMap<u32, i64>>,
     reported: Mutex<Vec<String>>,
 }
@@ -58,7 +60,8 @@ impl ClockSkewMonitor {
         self.suspect_clocks(state, wall_now().0).into_iter().map(|one| one.text).collect()
     }
 
-    /// The suspect clocks, given that this node's wall clock reads `wall_us`.
+    /// Lists the nodes whose wall clocks appear to be wrong, given that this node's wall clock
+    /// reads `wall_us`.
     fn suspect_clocks(&self, state: &State, wall_us: i64) -> Vec<NodeWithSuspectClock> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
         let stepped_us = own_us.saturating_sub(self.started_us);
@@ -79,8 +82,9 @@ impl ClockSkewMonitor {
     }
 
     /// This node's wall clock, capped at the median of the voters' clocks, so that one fast clock
-    /// cannot expire all tokens. If no median is available, the local clock is trusted even after a
-    /// forward jump, because the machine may have been suspended.
+    /// cannot expire all tokens. If no median is available, the local clock is used even after a
+    /// forward jump. Such a jump can be correct, for example when the machine resumes from
+    /// suspension.
     pub fn wall_time_capped_at_median(&self, state: &State) -> Time {
         let wall_us = wall_now().0;
         let others = self.member_offsets_us(state, wall_us.saturating_sub(self.monotonic_us()));
@@ -120,7 +124,8 @@ impl ClockSkewMonitor {
         self.suspect_offset_us(state).is_some()
     }
 
-    /// Whether this node's clock is correct, ignoring any accepted offset.
+    /// Whether this node's wall clock is within the tolerance. A clock that is off counts as wrong
+    /// here even if an operator has accepted its offset with the job `clock_accept`.
     pub fn is_own_clock_accurate(&self, state: &State) -> bool {
         !self.is_suspect(&State { clocks: Default::default(), ..state.clone() })
     }

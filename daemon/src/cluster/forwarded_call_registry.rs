@@ -20,9 +20,9 @@ pub struct ForwardedCallGuard<'a> {
 }
 
 impl ForwardedCalls {
-    /// Registers a call, so that the forwarding member can cancel it. Returns `None` if the limit
-    /// is reached, or if the member sent no call number. An unregistered call runs until the member
-    /// abandons it.
+    /// Registers a call, so that the forwarding member can cancel it. Returns `None` if
+    /// `WAITING_PER_NODE_MAX` calls are already registered, or if the member sent no call number or
+    /// one that is in use. An unregistered call runs until the member abandons it.
     pub fn register(
         &self,
         member: u64,

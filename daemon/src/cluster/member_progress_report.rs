@@ -1,5 +1,6 @@
-//! Encodes two kinds of progress report. A member reports to the master after each applied batch,
-//! and the master reports the durable range of every member's history to all members.
+//! Encodes two kinds of progress report. A member reports to the master after each batch of log
+//! entries that it applies. The master tells all members which range of job history records each
+//! member has on disk.
 //!
 //! A report is a format byte followed by little-endian integers. Later versions append fields, and
 //! earlier versions ignore the fields that they do not know.
@@ -15,8 +16,9 @@ const FORMAT: u8 = 1;
 pub struct MemberProgressReport {
     /// The term of the report.
     pub term: u64,
-    /// The member's applied index. Raft's own applied index is not enough, because it covers
-    /// entries that are in the member's log but may not be in its State yet.
+    /// The index of the last log entry that the member has applied to its state machine. The
+    /// applied index that raft itself tracks cannot be used, because it also counts entries that
+    /// are in the member's log but may still be waiting to be applied.
     pub applied: u64,
     /// The newest config revision that the member has written to `cluster.yaml`.
     pub published: u64,
@@ -33,8 +35,8 @@ pub struct MemberProgressReport {
     /// Whether this is the member's last report before it shuts down. If so, the master stops
     /// waiting for the member.
     pub leaving: bool,
-    /// Whether the member is unable to become master, because its history has a gap, its in-memory
-    /// (hot) index is missing, or its disk is full.
+    /// Whether the member is unable to become master, because its job history has a gap, its index
+    /// of recent history records is missing, or its disk is full.
     pub cannot_lead: bool,
     /// Whether the member's log disk is stalled. The member then applies nothing, and is not waited
     /// for.
@@ -100,7 +102,8 @@ impl MemberProgressReport {
     }
 }
 
-/// The durable range of each member's history, as the master broadcasts it.
+/// The master's broadcast of the range of job history records that each member has on disk, by raft
+/// id.
 pub struct DurableHistoryRangesReport(pub BTreeMap<u64, DurableJobHistoryRange>);
 
 impl DurableHistoryRangesReport {

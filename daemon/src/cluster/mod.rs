@@ -1,11 +1,12 @@
-//! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
-//! for.
+//! This node's view of the cluster: the members, their progress reports, and which members must
+//! apply a change before its caller gets a response.
 //!
-//! `peer` is the channel between members, and `peer_rpc` sends requests over it. `progress_report`
-//! encodes a member's progress, which `commit_waiters` wait for. `master_succession` decides which
-//! members may lead. `forwarded_call_registry` tracks the calls from followers.
-//! `open_snapshot_files` serves snapshots, and `pending_snapshot_offer` holds the snapshot that
-//! this node must fetch. `clock_skew` compares wall clocks.
+//! `peer` is the channel between members, and `peer_rpc` sends requests over it.
+//! `member_progress_report` encodes a member's progress. `apply_waiters` tracks the calls that wait
+//! until the members have applied a change. `master_succession` decides which members may lead.
+//! `forwarded_call_registry` tracks the calls from followers. `open_snapshot_files` serves
+//! snapshots, and `pending_snapshot_offer` holds the snapshot that this node must fetch.
+//! `clock_skew` compares wall clocks.
 
 mod apply_waiters;
 pub mod clock_skew;
@@ -49,13 +50,15 @@ use tokio::sync::{Notify, watch};
 pub const FRAME_RAFT: u8 = 1;
 /// Frame kind of a member's progress report to the master.
 pub const FRAME_REPORT: u8 = 2;
-/// Frame kind of the master's report on the durable range of each member's history.
+/// Frame kind of the master's report that lists which range of job history records each member has
+/// on disk.
 pub const FRAME_HISTORIES: u8 = 3;
 /// Frame kind of a member's notice of why it is stopping.
 pub const FRAME_STOP_REASON: u8 = 4;
 /// Timeout for sending the stop reason of a failing member.
 const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
-/// The master polls the members' liveness at this interval while a commit is awaited.
+/// While a call waits for all online members to apply its change, the master checks at this
+/// interval whether one of them has gone offline.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct ClusterHandle {
@@ -72,7 +75,8 @@ pub struct ClusterHandle {
     commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
-    /// The highest log index for which a caller was told that the wait for the members is over.
+    /// The highest log index whose caller has finished waiting for the online members to apply it,
+    /// either because they all did or because the wait timed out.
     reported_committed: AtomicU64,
     /// The snapshot that this node must fetch.
     pub snapshot_offers: SnapshotOfferSlot,
@@ -82,8 +86,8 @@ pub struct ClusterHandle {
     reported: Notify,
     /// The number of the current cluster key if this node has that key, otherwise 0.
     key_number: AtomicU64,
-    /// The number of the cluster key that this master lacks, and the time since which the key has
-    /// been missing.
+    /// The version number of the shared encryption key (cluster key) that this master lacks, and
+    /// the time since which the key has been missing.
     missing_key: Mutex<Option<(u32, Instant)>>,
     /// The members' wall clocks.
     pub clocks: ClockSkewMonitor,
@@ -171,7 +175,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ClusterHandle {
-    /// The current time for checking the expiry of permits and tokens.
+    /// The current time for checking the expiry of tokens and of permits (temporary rights to act
+    /// on devices).
     pub fn now_for_expiry(&self) -> ClusterAndWallTime {
         let wall = self.clocks.wall_time_capped_at_median(&self.applied.state());
         ClusterAndWallTime { clock_us: self.applied.cluster_time_us(), wall }
@@ -235,8 +240,9 @@ impl ClusterHandle {
         self.role.borrow().leadership().is_master(&self.applied.state())
     }
 
-    /// The leader, if it was heard within one election timeout. The check is needed because a
-    /// learner or a removed node never campaigns, so raft never clears its leader.
+    /// The raft id of the leader, if this node has heard from it within one election timeout.
+    /// Raft's own value is not enough. Raft forgets an unresponsive leader when it campaigns, and a
+    /// learner or a removed node never campaigns.
     pub fn online_leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
         let is_member = self.applied.state().members.contains_key(&self.node_id());
@@ -362,9 +368,9 @@ impl ClusterHandle {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
-    /// The highest log index that callers no longer have to wait for. Either every online member
-    /// has applied that index, or the index was reported as committed after the timeout
-    /// `commit_wait_ms`.
+    /// The highest log index up to which a call need not wait for the members to apply its change.
+    /// Either every online member has applied that index, or an earlier call has already waited
+    /// `commit_wait_ms` for that index and was then answered anyway.
     fn cluster_wide_applied_index(&self) -> u64 {
         match self.min_applied_index() {
             0 => 0,
@@ -439,8 +445,9 @@ impl ClusterHandle {
     /// versions ignore the `leaving` flag and keep waiting.
     pub fn announce_shutdown(&self, report: MemberProgressReport) {
         let Some(peers) = self.peers.get() else { return };
-        // Until this node has caught up after its start, send term 0, so that the master ignores
-        // the report's applied index.
+        // The master uses a report's applied index only if the report has the current term. Send
+        // term 0 while this node is still catching up after its start, so that its applied index is
+        // ignored.
         let term = if self.is_caught_up() { self.role.borrow().term } else { 0 };
         let last = MemberProgressReport { term, leaving: true, ..report }.encode();
         for member in self.other_members() {

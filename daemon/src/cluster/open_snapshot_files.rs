@@ -45,8 +45,9 @@ impl OpenSnapshotFileCache {
     }
 }
 
-/// Whether the raft snapshot at `index` exists but is corrupt or unreadable. Without this check, a
-/// peer that fetches such a snapshot would fail and retry forever.
+/// Whether the raft snapshot at `index` exists but is corrupt or unreadable. The caller replaces a
+/// corrupt newest snapshot with a fresh one. A peer would otherwise download the same corrupt file
+/// again and again.
 pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
     let read = snapshot::read_and_verify(
         &mut FilesystemRaftDisk::new(data),

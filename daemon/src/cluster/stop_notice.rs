@@ -1,4 +1,5 @@
-//! Stop reasons, which a member sends to the others in its last frame.
+//! Stop notices. Just before a member's daemon exits, it sends the other members a notice that says
+//! whether it was shut down normally or hit a fatal error.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,7 +11,8 @@ const FAILURE_TTL: Duration = Duration::from_secs(60);
 /// The time for which a member's notice of a normal shutdown stays valid. After this time, the
 /// member has either exited or restarted.
 const SHUTDOWN_TTL: Duration = Duration::from_millis(1_500);
-/// The size limit of a reason, which is stored in a history record.
+/// The size limit of the error text in a member's stop notice. The text is kept short because it is
+/// stored in a history record.
 const TEXT_BYTES_MAX: usize = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

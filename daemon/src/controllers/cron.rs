@@ -15,8 +15,8 @@ use tiebeam_proto::time::Time;
 #[derive(Default)]
 pub(super) struct CronController {
     timer: ScheduleDueTimeCache,
-    /// Holds the reported health problem for as long as this node lacks the time zone of a
-    /// schedule.
+    /// Set while this node's time zone database lacks the zone of a schedule. The handle keeps that
+    /// error listed as a health problem until it is dropped.
     zone_problem: Option<TaskLastErrorHandle>,
 }
 
@@ -33,7 +33,10 @@ impl CronController {
             self.zone_problem = Some(slot);
         }
         if self.timer.needs_cursor_rewind(now) {
-            // If the proposal is lost, the next poll repeats it.
+            // Each schedule has a cursor, the time up to which its runs have been handled. The wall
+            // clock was set back, so some cursors now lie hours in the future and would hold up
+            // their schedules. Reset those cursors to the current time. If the proposal is lost,
+            // the next poll repeats it.
             let _ =
                 engine.proposer.propose(Body::RewindSchedules(RewindSchedulesProposal {})).await;
         }

@@ -1,9 +1,10 @@
 //! The master's failover loop for databases. It collects the statuses of all PostgreSQL instances,
-//! and proposes each step of a failover. A step is a log entry and not a job, because a job might
-//! have to wait for a lock.
+//! and proposes each step of a failover. A step is proposed directly as a raft log entry. It does
+//! not run as a job, because a job might have to wait for another job's lock.
 //!
-//! The loop also starts two kinds of job. One replaces a dead node with a reserve node. The other
-//! stops WAL archiving when too much unarchived WAL has piled up, or the archive volume is gone.
+//! The loop also starts two kinds of job. One replaces a dead node with one of the database's spare
+//! (reserve) nodes. The other stops WAL archiving when too much unarchived WAL has piled up, or the
+//! archive volume is gone.
 
 use super::controller_job_runner::{self, ControllerJobRequest};
 use crate::background::postgres_agent_supervisor::wait_for_database_change;
@@ -26,7 +27,8 @@ use tokio_util::task::AbortOnDropHandle;
 const TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_millis(250);
 const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The pause between two polls of a node. It limits the rate while statuses change all the time.
+/// The pause between two long polls for a node's database statuses. A long poll returns as soon as
+/// a status changes, so without the pause a constantly changing status would cause a busy loop.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs the failover loop whenever this node is the master and there are databases, until the node

@@ -1,8 +1,9 @@
 //! Distinguishes an account's jobs from those of a deleted account with the same name.
 //!
-//! Records contain only the user name. Each account therefore has a first job sequence number, and
-//! does not own earlier jobs with the same user name. From feature level 9 on, State stores that
-//! number. For an older account, the sequence number of the job that created the account is used.
+//! A job record identifies its owner only by user name. Each account therefore has a first job
+//! sequence number, and does not own earlier jobs with the same user name. The replicated state
+//! stores that number for accounts that were created once all members supported it (feature level
+//! 9). For an older account, the sequence number of the job that created the account is used.
 
 use super::{Engine, record_lookup};
 use std::collections::HashMap;
@@ -46,8 +47,11 @@ impl Engine {
         if let Some(first) = cache().get(&revision) {
             return *first;
         }
-        // A master has history gaps only if no member can fill them, so a record that a master does
-        // not find is missing for good.
+        // The lookup below may not find the record of the job that created the account. That record
+        // is then either deleted, or in a gap: a range of the history that this node has yet to
+        // fetch from other members. The record counts as deleted if there are no gaps. It also
+        // counts as deleted on the master, because a master has gaps only if no member can fill
+        // them.
         let has_no_gaps = self.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let is_final = has_no_gaps || self.is_master();
         let first = match record_lookup::find_revision_record(self, revision) {

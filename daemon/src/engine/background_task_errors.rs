@@ -1,5 +1,5 @@
 //! The last errors of background work that the master retries: returning reserved (held) devices to
-//! service, and delivering notifications.
+//! service, delivering notifications, reverting unconfirmed changes and starting schedules.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

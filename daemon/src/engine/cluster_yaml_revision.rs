@@ -18,7 +18,8 @@ impl ClusterYamlRevisionWatch {
         self.revision.send_replace(revision);
     }
 
-    /// The config revision that was last published, or 0 if none has been published yet.
+    /// The config revision that this node last wrote to `cluster.yaml`, or 0 if it has written none
+    /// yet.
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
     }
@@ -28,7 +29,7 @@ impl ClusterYamlRevisionWatch {
         self.revision.subscribe()
     }
 
-    /// Waits until at least this revision is published.
+    /// Waits until this node has written this config revision, or a later one, to `cluster.yaml`.
     pub fn wait_for(&self, revision: u64) -> impl Future<Output = ()> + Send + 'static {
         let mut follow = self.revision.subscribe();
         async move {

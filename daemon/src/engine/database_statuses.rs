@@ -19,11 +19,13 @@ use tokio::sync::watch;
 const LONG_POLL: Duration = Duration::from_millis(400);
 /// A status that is older than this counts as unknown.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
-/// An agent that is silent for this long has failed, most likely on a hung disk.
+/// The process that supervises a PostgreSQL instance (its agent) counts as failed if it reports no
+/// status for this long. The most likely cause is a hung disk.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node is offline when it has not answered for this long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Replaces `NODE_TIMEOUT` for a node whose raft connection is silent too.
+/// The shorter timeout after which a node counts as offline if it neither answers the status poll
+/// nor sends raft messages. It applies instead of `NODE_TIMEOUT`.
 const DISCONNECTED_NODE_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// A node's response to the master's poll.

@@ -119,9 +119,10 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Returns true if the filter lists one of `jobs`, or does not select jobs by id. For a filter
-    /// that includes child jobs (`parts`), `matches_event` accepts every job id, so the caller must
-    /// check the job and its ancestors with this method.
+    /// Whether the filter lists one of `jobs`, or does not select jobs by id at all. The caller
+    /// passes the ids of a job and its ancestors. This check is needed for a filter that includes
+    /// child jobs (`parts`), because `matches_event` does not know a job's ancestors and so accepts
+    /// every job id for such a filter.
     pub fn allows_any_of_job_ids(&self, jobs: &[String]) -> bool {
         match &self.jobs {
             SubscriptionJobFilter::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
@@ -188,8 +189,8 @@ pub fn format_cursor(cursor: (u64, u32)) -> String {
 pub struct EventSubscriptionCursor {
     /// The position of the last delivered event.
     pub cursor: (u64, u32),
-    /// The total number of progress updates published when the subscriber reached this position.
-    /// Only later updates are delivered.
+    /// The number of job progress updates that had been published when the subscriber last read
+    /// events. Only later updates are delivered to the subscriber.
     pub progress_count: u64,
 }
 
@@ -277,7 +278,7 @@ impl PolledEventSubscriptions {
         }
     }
 
-    /// Removes a subscription and returns whether it existed.
+    /// Removes a subscription. Returns false only if another call removed it at the same time.
     ///
     /// # Errors
     /// The user has no subscription with this id.

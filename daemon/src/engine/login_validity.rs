@@ -10,12 +10,12 @@ use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
 use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
 
-/// Limits this node to one report per hour that an API token was used. The quota is keyed by token
-/// id instead of user name.
+/// Limits how often this node proposes an API token's time of last use: once per token and hour.
+/// The quota is keyed by token id instead of user name.
 static REPORTED_USES: LazyLock<PerUserHourlyQuota> = LazyLock::new(PerUserHourlyQuota::default);
 
-/// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
-/// is no such user.
+/// Builds the authenticated identity of `user` for a request that presented a one-time secret, such
+/// as a join token or a first password. Returns `None` if there is no such user.
 pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<AuthenticatedCaller>> {
     let credential_revision = state.user_entry_revision(user)?;
     let user = user.to_owned();
@@ -27,7 +27,8 @@ pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<Authe
     }))
 }
 
-/// Replaces a migrated password hash with a native one, after a login has verified the password.
+/// Replaces a password hash that was imported from another system with a hash in this daemon's own
+/// format. This is possible only after a login has supplied and verified the password.
 pub async fn store_rehashed_password(engine: &Engine, login: &auth::AuthenticatedLogin) {
     let Some(new) = &login.rehash else { return };
     let Some(old) = verified_password_hash(&engine.applied.state(), login) else { return };
@@ -51,16 +52,18 @@ pub fn record_api_token_use(engine: &Arc<Engine>, caller: &AuthenticatedCaller) 
     }
 }
 
-/// The hash that a login was verified against, or `None` if the user's credential has changed
-/// since. A rehash of the old password must not overwrite a new password.
+/// Returns the stored password hash that this login was verified against, so that the caller can
+/// replace it with a hash in a newer format. Returns `None` if the user's credential has changed
+/// since the login, because the replacement would then bring back the old password.
 fn verified_password_hash(state: &State, login: &auth::AuthenticatedLogin) -> Option<String> {
     let caller = &login.caller;
     let is_same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
 }
 
-/// Whether client certificates count as logins. Checked on each use, because the setting may have
-/// changed since the connection was opened.
+/// Whether the setting `ssl.cert_verify` lets users log in with a client certificate. Callers check
+/// this on each use of such a login, because the setting may have changed since the connection was
+/// opened.
 pub fn accepts_client_certs(state: &State) -> bool {
     general_settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
 }
@@ -70,8 +73,9 @@ pub fn login_status(engine: &Engine, caller: &AuthenticatedCaller) -> WebSocketL
     login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
 }
 
-/// Checks whether a login is valid, revoked or expired. Expiry uses cluster time, as it did when
-/// the user logged in, because the wall clocks of two nodes may be years apart.
+/// Checks whether a login is valid, revoked or expired. The expiry was set in cluster time, the
+/// clock that the raft log carries, and is checked against that clock too. A node's own wall clock
+/// is not enough, because the wall clocks of two nodes may be years apart.
 fn login_status_at(
     state: &State,
     clock_us: u64,

@@ -1,7 +1,7 @@
 //! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
 //! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
-//! The submodules contain small shared tables (`inflight_locks`, `waiting_call_limits`,
+//! The submodules contain small shared tables (`proposed_job_locks`, `waiting_call_limits`,
 //! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
@@ -102,7 +102,8 @@ pub struct Engine {
     /// Event subscriptions of polling clients.
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
     pub wait_limits: Arc<JobWaiterLimiter>,
-    /// Caches the number of the first job that each account owns.
+    /// Caches the number of the first job that each account owns. Earlier jobs with the same user
+    /// name belong to a deleted account.
     pub first_jobs: account_job_ownership::JobOwnershipCutoffCache,
     /// Per-user quota for the bytes of large parameters that read jobs add to the history.
     pub read_parameters: per_user_hourly_quota::PerUserHourlyQuota,

@@ -21,7 +21,8 @@ pub struct OneTimeCodeGrant {
     pub output: Option<(String, String)>,
 }
 
-/// The issued one-time codes, as a map from a code's hash to its expiry and grant.
+/// The issued one-time codes, as a map from a code's hash to its expiry time and to the login or
+/// download that the code allows.
 #[derive(Default)]
 pub struct OneTimeBrowserCodes(Mutex<BTreeMap<String, (Instant, OneTimeCodeGrant)>>);
 

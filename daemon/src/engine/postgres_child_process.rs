@@ -16,11 +16,14 @@ use tiebeamd_postgres::{PostgresHelperProcessRequest, REQUEST, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// The command for the process in the mode `mode`, with piped standard input and output.
+/// Builds the command `tiebeamd postgres <mode>`, with piped standard input and output. Depending
+/// on `mode`, the process either supervises a PostgreSQL instance for as long as it runs, or
+/// performs one operation on a database's data directory and exits.
 pub fn postgres_helper_command(program: &Path, mode: &str) -> Command {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, mode]);
-    // Keep only `PATH`, because the child also searches it for PostgreSQL's programs.
+    // Clear the environment except for `PATH`, which the child process uses to find PostgreSQL's
+    // programs.
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.env("MIMALLOC_PURGE_DELAY", "0");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -53,7 +56,8 @@ pub fn backup_store_with_keys(
         let entry = state.config.get_by_segments(&["credentials", credential])?;
         let secret: String = decrypt_secret(engine, state, &["credentials", credential, "secret"])?;
         let user = entry.string_field("user")?;
-        // A line break would add options to pgBackRest's configuration file.
+        // The keys are written into pgBackRest's configuration file, where a line break in a key
+        // would inject further options.
         let one_line =
             |text: &str| Some(text.trim().to_owned()).filter(|own| !own.contains(char::is_control));
         one_line(user).zip(one_line(&secret))
@@ -80,7 +84,8 @@ pub fn encode_volume_request(
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
 }
 
-/// Runs `tiebeamd postgres` for one volume request, and returns its standard output.
+/// Runs `tiebeamd postgres` for one operation on a database's data volume, such as its creation or
+/// a backup, and returns the standard output.
 ///
 /// # Errors
 /// The process failed or timed out. The error is a message for the operator.

@@ -46,8 +46,9 @@ pub fn probe_environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Creates the working directory for probe processes that change a device. Read-only requests use
-/// another directory, because theirs is emptied whenever their probe process starts.
+/// Creates the working directory for the helper processes that perform actions on devices. They
+/// cannot share the directory of the process that polls devices (the probe), because that directory
+/// is emptied whenever the probe starts.
 pub async fn create_device_action_dir(data: &Path) -> PathBuf {
     let folder = data.join(format!("{FOLDER}-acts"));
     // If this fails, the command fails to start and reports the reason.
@@ -119,14 +120,15 @@ async fn supervise_probe(
 }
 
 async fn start_read_only_probe_process(program: &Path, folder: &Path) -> io::Result<Child> {
-    // A probe that was killed may have left ssh files behind.
+    // Empty the probe process's working directory. If the previous probe process was killed, its
+    // temporary files for ssh connections may still be there.
     let _ = tokio::fs::remove_dir_all(folder).await;
     tokio::fs::create_dir_all(folder).await?;
     spawn_probe(program, SURVEY, folder)
 }
 
-/// Spawns a probe process in the mode `work`, with piped stdin and stdout. Dropping the `Child`
-/// kills the process.
+/// Spawns a probe process with piped stdin and stdout. `work` is the command-line argument that
+/// selects the probe's task, such as polling devices. Dropping the `Child` kills the process.
 pub fn spawn_probe(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, work]).current_dir(folder);
@@ -151,9 +153,10 @@ async fn relay_probe_requests(
             waiting().insert(number, reply);
             input.write_all(&line).await?;
             input.write_all(b"\n").await?;
-            // Let the idle probe process exit only after a long timeout. It remembers which BMCs
-            // rejected a login only while it runs, so the timeout must exceed the longest request
-            // plus `PAUSE_AFTER_DENIAL`.
+            // Let the idle probe process exit only after a long timeout. After a BMC has rejected a
+            // login, the process waits `PAUSE_AFTER_DENIAL` before it tries that login again. The
+            // rejection is kept only in the process's memory, so a new process would retry too
+            // early. The timeout must therefore exceed the longest request plus that pause.
             next = timeout(3 * PAUSE_AFTER_DENIAL, requests.recv()).await.ok().flatten();
         }
         Ok(())

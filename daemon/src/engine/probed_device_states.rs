@@ -12,8 +12,8 @@ pub struct ProbedDeviceState {
     /// Such as `up` or `off`.
     pub state: String,
     /// Whether the device was in maintenance when it was probed. If so, the metric `device_down`
-    /// omits it, because a device that was probed during a restart may be up again long before the
-    /// next probe.
+    /// omits the device. A device that was probed during a planned restart would otherwise be
+    /// reported as down until the next probe, long after it is up again.
     pub was_in_maintenance: bool,
 }
 

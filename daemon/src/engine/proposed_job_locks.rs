@@ -1,6 +1,6 @@
 //! The locks of jobs that this node has proposed but not yet applied
-//! ([`tiebeam_executor::job_call_admission::ProposedJobLockReservations`]). All calls on this node share the
-//! table. A guard releases a call's locks however the call ends.
+//! ([`tiebeam_executor::job_call_admission::ProposedJobLockReservations`]). All calls on this node
+//! share the table. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
@@ -24,8 +24,8 @@ impl InflightJobLockTable {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves a job's locks for the fast path, on which a single log entry both submits and
-    /// completes the job. Returns `None` if the job cannot take that path.
+    /// Reserves the locks of a job that is to be submitted and completed by a single raft log entry
+    /// (the fast path). Returns `None` if the job cannot be completed that way.
     pub fn try_reserve_locks(
         &self,
         state: &State,

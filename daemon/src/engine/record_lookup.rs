@@ -65,9 +65,13 @@ impl Engine {
     }
 }
 
-/// Looks up a record, and distinguishes "never existed" from "may be in a history gap". Gaps must
-/// be checked before the lookup. If a gap is filled between the two steps, the lookup finds the
-/// record. A gap that opens later removes no records.
+/// Looks up a history record. A record that is not found may never have existed, or may be in a
+/// range of the history that this node has not fetched yet (a gap). So a miss is reported as an
+/// error if there is a gap.
+///
+/// The check for gaps must precede the lookup. Otherwise a gap could be filled after the lookup has
+/// missed and before the check, and an existing record would be reported as nonexistent. A gap that
+/// opens after the check is harmless, because it removes no records.
 fn lookup_or_fail_on_gap<T>(
     has_gap: impl FnOnce() -> bool,
     lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadableError>,
@@ -83,8 +87,8 @@ fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
     serde_json::from_slice(&archived.canonical).ok().map(Arc::new)
 }
 
-/// The records of config changes that are applied but not yet in the history, because they have no
-/// commit timestamp yet. The newest comes first.
+/// The records of config changes that are applied but not yet in the history, newest first. A
+/// change enters the history only after a later log entry has recorded its commit time.
 pub(super) fn unarchived_revision_records(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();

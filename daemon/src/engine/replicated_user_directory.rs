@@ -42,8 +42,9 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
 }
 
 fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
-    // Accept only real user names. The pseudo-user that writes to a bucket has a credential
-    // revision too, but must not be able to log in by certificate or token.
+    // Accept only real user names. A bucket's write password belongs to an internal pseudo-user,
+    // for which `user_entry_revision` also returns a value. That pseudo-user must not be able to
+    // log in by certificate or token.
     let credential_revision = state.user_entry_revision(name).filter(|_| is_user_name(name))?;
     let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);

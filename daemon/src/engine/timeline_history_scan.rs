@@ -1,9 +1,10 @@
-//! Scans the history of this node for `what_happened` and `config_log`.
+//! Scans this node's job history for the jobs `what_happened` (a timeline of a period) and
+//! `config_log` (a list of config changes).
 //!
 //! The history's indexes select the records that belong to a period or created a config revision,
-//! and only those records are read. If the master's clock was stepped, the records before the step
-//! have wrong times. A period is therefore searched separately in each span between two clock
-//! steps, shifted by that span's clock offset.
+//! and only those records are read. If the master's wall clock was corrected by a jump, the records
+//! before the jump have wrong times. The history is therefore split at the jumps, and each part is
+//! searched with the period shifted by the clock's error in that part.
 
 use super::Engine;
 use std::cell::OnceCell;
@@ -145,8 +146,9 @@ impl<'a> HistoryScanner<'a> {
         Ok(Continue(()))
     }
 
-    /// Like `visit_history_index_backwards`, but also visits config changes that were committed
-    /// after `filter.until`.
+    /// Like `visit_history_index_backwards`, but also visits the config changes whose jobs ended by
+    /// `filter.until` and whose commit time is later. The history index lists a change under its
+    /// commit time, so a plain index search would miss those changes.
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
@@ -175,9 +177,9 @@ impl<'a> HistoryScanner<'a> {
             .map(|record| record.canonical))
     }
 
-    /// The records of config changes that are applied but not yet in the history, because they have
-    /// no commit timestamp yet. They are returned newest first, with provisional indices that
-    /// follow the newest history record.
+    /// The records of config changes that are applied but not yet in the history. A change enters
+    /// the history only after a later log entry has recorded its commit time. The records are
+    /// returned newest first, with provisional indices that follow the newest history record.
     fn unarchived_config_changes(
         &self,
         owner: Option<&JobVisibilityScope>,
@@ -192,8 +194,9 @@ impl<'a> HistoryScanner<'a> {
     }
 
     /// The config changes whose jobs ended by `until`, but which the history index lists under a
-    /// later time, newest first. This happens to the last changes before an outage, which get their
-    /// commit timestamp only when the cluster is back.
+    /// later time, newest first. The index uses a change's commit time, which the master records in
+    /// a later log entry. For the last changes before an outage, that entry is written only when
+    /// the cluster is back.
     fn config_changes_indexed_late(
         &self,
         until: Option<Time>,
@@ -398,9 +401,10 @@ impl JobHistoryReader for HistoryScanner<'_> {
             None,
             self.state.chain.index,
             |index, facts| {
-                // An index from an older version lacks event names, so other events can match the
-                // filter too. Read only the records whose `note` is a number, because a
-                // `clock_step` event stores the size of the clock's jump there.
+                // Skip index entries that cannot be `clock_step` events, to avoid reading their
+                // records. Such entries pass the filter if an older version wrote the index,
+                // because that version stored no event names. A real `clock_step` entry has a
+                // number in its field `note`: the size of the clock's jump.
                 if facts.note.parse::<i64>().is_ok() {
                     let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
                     steps.extend(

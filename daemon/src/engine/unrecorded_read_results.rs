@@ -8,7 +8,8 @@ use tiebeam_proto::ResultObject;
 
 /// The lifetime of a result.
 const RESULT_TTL: Duration = Duration::from_secs(300);
-/// The maximum number of results in each of the two queues.
+/// The maximum number of results in each of the cache's two queues, one for results that the caller
+/// has received and one for results that are yet to be fetched.
 const RESULTS_MAX: usize = 1_000;
 /// The size of the id range that is reserved for each run of the daemon.
 const IDS_PER_RUN: u64 = 1_000_000_000;
@@ -46,9 +47,10 @@ struct CachedReadJobResult {
 }
 
 impl ReadJobResultCache {
-    /// Creates an empty store whose job ids are derived from `term`, the raft term in which this
-    /// node started. Only a leader issues job ids, so a node that has issued any restarts in a
-    /// later term and never reuses an id.
+    /// Creates an empty store. Its range of job ids is derived from `term`, the raft term at this
+    /// daemon's start, so that no id is reused after a restart. Only a leader issues ids, and
+    /// becoming leader raises the term. A daemon that has issued ids therefore has a higher term at
+    /// its next start.
     pub fn new(node: u32, term: u64) -> ReadJobResultCache {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
         ReadJobResultCache {

@@ -30,9 +30,11 @@ pub const LEAF_DAYS: u64 = 365;
 /// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
 /// The additional days by which the CA certificate is backdated. The CA is never renewed
-/// automatically, so it must be valid even if the clock was ahead at `init`. The value is below the
-/// one-year lifetime of a node certificate. A node certificate that is issued at the earliest time
-/// the CA allows has therefore not expired at `init`.
+/// automatically, so it must be valid even if the clock was ahead when `tiebeamd init` created it.
+///
+/// The value must be less than the one-year lifetime of a node certificate. A node whose clock is
+/// far behind may issue a certificate that starts when the CA's validity starts. With a year or
+/// more of backdating, that certificate would have expired before the cluster was created.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -75,7 +75,8 @@ pub enum CertError {
     /// The certificates do not lead to the CA.
     #[error("the chain does not lead to `{anchor}`: {reason}")]
     Chain {
-        /// The parameter to blame: `cert` if the chain itself is broken, and otherwise `ca`.
+        /// The parameter of the job `cert_update` that is at fault: `cert` if the chain itself is
+        /// broken, and otherwise `ca`.
         anchor: &'static str,
         reason: String,
     },
@@ -150,7 +151,8 @@ impl CertSummary {
     /// Parses one DER certificate.
     ///
     /// # Errors
-    /// The input is not an X.509 certificate. The error names `cert`.
+    /// The input is not an X.509 certificate. The error blames the parameter `cert` of the job
+    /// `cert_update`.
     pub fn from_der(certificate: &CertificateDer<'_>) -> Result<CertSummary, CertError> {
         parse_summary(certificate, "cert")
     }
@@ -158,8 +160,9 @@ impl CertSummary {
     /// Returns the node or user that the certificate identifies. The certificate must have been
     /// verified.
     ///
-    /// A `tiebeam:` URI takes precedence. A certificate with several of them has no holder, so that
-    /// a node certificate can never log a user in. Without such a URI, the common name is the user.
+    /// The identity comes from the `tiebeam://` URI among the certificate's alternative names. A
+    /// certificate with several such URIs identifies nobody, so a node's certificate that also has
+    /// a user's URI cannot log that user in. Without such a URI, the common name is the user name.
     pub fn holder(&self, cluster_id: &str) -> CertSubjectIdentity {
         let mut ours = self
             .sans
@@ -363,7 +366,8 @@ fn check_chain(
         return Ok(());
     }
     if anchors.is_empty() {
-        // A single self-signed certificate is its own trust anchor, because clients pin it.
+        // The chain has only one certificate and no CA was given. Accept the certificate if it is
+        // self-signed, because clients can be configured to trust that certificate directly.
         let leaf = CertSummary::from_der(leaf)?;
         return match leaf.is_self_signed() {
             true => Ok(()),

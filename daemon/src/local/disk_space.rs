@@ -13,12 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The reserve is created only if the free space, including the reserve, is at least this many
-/// times its size. This keeps a released reserve from being recreated out of the space that it
-/// freed.
+/// The reserve file, which sets aside disk space for emergencies, is created only if the free space
+/// (counting an existing reserve file as free) is at least this many times the file's size. Without
+/// this margin, a reserve file that was deleted on a full disk would be recreated at once from the
+/// space that its deletion freed.
 const HEADROOM_FACTOR: u64 = 4;
 
-/// The reserve is at most the disk's size divided by this, so that it also fits on a small disk.
+/// The reserve file, which sets aside disk space for emergencies, takes at most the disk's size
+/// divided by this number. The cap lets the file fit on a small disk.
 const RESERVE_SHARE: u64 = 8;
 
 pub struct DiskSpaceMonitor {

@@ -146,8 +146,9 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, StartupHardeningError
 }
 
 /// Searches the data directory, and one level below, for a file that belongs to another user and
-/// that this process cannot both read and write. Returns the file and its owner's uid. Root leaves
-/// such files when it restores or repairs another user's data.
+/// that this process cannot both read and write. Returns the file and its owner's uid. Such files
+/// appear when an operator runs a restore or repair as root, although the daemon runs as an
+/// unprivileged user.
 pub fn find_inaccessible_file(folder: &Path) -> Option<(PathBuf, u32)> {
     let entries = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();

@@ -1,10 +1,10 @@
 //! `<data>/identity`: names the node and the cluster to which this data directory belongs.
 //!
-//! The file is written once, by `init`, `join` or `restore`. Only `recover` changes it, to give the
-//! same node a new incarnation, so a directory never becomes another node. The file holds no
-//! secrets, and no addresses, which can change and belong in the node settings and the
-//! configuration. Startup reads it first. While a `recover` is in progress, a marker file blocks
-//! any other use of the directory.
+//! The file is written once, by the command `init`, `join` or `restore`. Only `recover` changes it.
+//! That command raises the node's incarnation number, so that raft sees a new member, but keeps the
+//! node id. A directory therefore never becomes another node. The file holds no secrets, and no
+//! addresses, which can change and belong in the node settings and the configuration. Startup reads
+//! it first. While a `recover` is in progress, a marker file blocks any other use of the directory.
 
 use serde::Deserialize;
 use std::{
@@ -19,7 +19,8 @@ pub const FILE: &str = "identity";
 pub const RECOVERY_MARKER: &str = "recovering";
 /// The format this version writes and reads.
 pub const FORMAT: u32 = 1;
-/// Largest incarnation: a raft id has 16 bits for it.
+/// The largest incarnation number, which counts how often a node id has joined the cluster. A raft
+/// id has 16 bits for that number.
 pub const INCARNATION_MAX: u32 = 0xffff;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -77,7 +78,8 @@ impl Identity {
             .map_err(NodeIdentityFileError::Write)
     }
 
-    /// Writes the file again, for the same node with another incarnation.
+    /// Replaces the identity file after `recover` has raised the node's incarnation number, which
+    /// is part of its raft id.
     ///
     /// # Errors
     /// The identity is not valid, or the file cannot be written. The old file is then intact.

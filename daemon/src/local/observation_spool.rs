@@ -86,10 +86,11 @@ impl AuditEventSpool {
             let name = random_bytes::<8>().unwrap_or_default();
             (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
         } else {
-            // If the disk was full, the previous daemon process may have reported rows that it
-            // could not write to the spool file. Their row numbers must not be reused, so continue
-            // at the wall-clock time in microseconds. That number is higher, because rows are
-            // created more slowly than one per microsecond.
+            // The cluster detects duplicate rows by their numbers, so a number must never be
+            // reused. The spool file may lack the highest numbers, because with a full disk the
+            // previous daemon process sent its rows from memory. Numbering therefore continues at
+            // the wall-clock time in microseconds. That value exceeds all earlier numbers, because
+            // rows are created more slowly than one per microsecond.
             pending.next = pending.next.max(wall_now().0.unsigned_abs());
         }
         let (writer, writes) = mpsc::channel();
@@ -202,8 +203,9 @@ impl AuditEventSpool {
         }
     }
 
-    /// The next batch of logins and denied calls, for a cluster whose feature level does not
-    /// support numbered observation rows yet.
+    /// The next batch of spooled logins and denied calls, each with its row number. This is used
+    /// instead of `next_batch` while some member runs an older version, whose log entries can carry
+    /// neither events nor row numbers.
     pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
@@ -214,7 +216,8 @@ impl AuditEventSpool {
     }
 
     /// Removes the rows that `next_audit_record_batch` returned, once the cluster has recorded
-    /// them. The caller must pass the rows, because the cluster does not store their row numbers.
+    /// them. Such a batch is replicated without its row numbers, so the replicated state cannot
+    /// tell which rows were recorded. The caller therefore passes the batch back as `reported`.
     pub fn drop_replicated_audit_records(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());

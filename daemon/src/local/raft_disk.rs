@@ -25,8 +25,8 @@ pub struct FilesystemRaftDisk {
 }
 
 impl Clone for FilesystemRaftDisk {
-    /// Clones the root path but not the open files, because handles belong to the disk that opened
-    /// them.
+    /// Returns a disk for the same root directory with no open files. A file handle is valid only
+    /// with the `FilesystemRaftDisk` value that opened the file.
     fn clone(&self) -> FilesystemRaftDisk {
         FilesystemRaftDisk::new(&self.root)
     }

@@ -10,8 +10,8 @@ use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
-/// Job parameters up to this estimated size are exempt from the byte quotas. The limit on the
-/// number of jobs already bounds their total size.
+/// Job parameters up to this estimated size do not count towards a user's byte quotas. The number
+/// of jobs is limited too, which already bounds the total size of such small parameters.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
 const FULL_DISK: &str = "the disk of this node is full";
 const NEARLY_FULL_DISK: &str = "the disk of this node is nearly full";
@@ -101,7 +101,8 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedJobCall) -> Re
         }
     }
     let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
-    // Reserve `user_max` bytes of the total limit for administrators.
+    // Ordinary users may fill the total limit only up to `all_max - user_max`. The rest is kept
+    // free, so that an administrator can still queue jobs.
     let capacity = if state.may_issue_permits(&call.user) { all_max } else { all_max - user_max };
     let (whose, limit) = match (own > user_max, all > capacity) {
         (true, _) => ("your", user_max),
@@ -114,9 +115,10 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedJobCall) -> Re
         .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
 }
 
-/// Estimates the size of a queued job's parameters as the larger of two sizes: the parameters in
-/// its record, and their encrypted copy. Either size alone can be too low. The record omits
-/// secrets, and the ciphertext's length ignores the overhead of each value.
+/// Estimates the memory that a queued job's parameters need. The job holds them twice: in its
+/// record, which omits the secrets, and as encrypted JSON, whose length does not include the memory
+/// overhead of parsed values. Either size can be too low, so the larger one is used. Small
+/// parameters count as 0.
 fn estimated_parameter_bytes(job: &Job) -> usize {
     let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
     let weight = weight_of_members(&job.record.parameters).max(sealed);

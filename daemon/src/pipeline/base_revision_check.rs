@@ -1,5 +1,6 @@
-//! Enforces `base_revision`, so that a change applies only to the configuration that its preview
-//! showed.
+//! Enforces a call's optional `base_revision`, the config revision against which the user previewed
+//! a change. The call is refused if the affected part of the configuration has changed since that
+//! revision.
 
 use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;

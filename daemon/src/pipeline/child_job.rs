@@ -112,8 +112,9 @@ async fn submit_child_job(
 ) -> Result<String, JobError> {
     let state = engine.applied.state();
     let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
-    // The previous master may already have started this child job. Look for the child first,
-    // because the checks below forbid only new child jobs.
+    // The previous master may already have started this child job. If so, return its id before the
+    // checks below, such as whether the parent's user still exists. Those checks should prevent a
+    // new child job, but must not fail one that is already running.
     if let Some(begun) = state.live_child_by_key(parent, &child_job.key) {
         return Ok(begun.record.job.to_string());
     }
@@ -176,7 +177,8 @@ fn error_if_parent_stopping(engine: &Engine, sequence: u64) -> Option<JobError> 
     )
 }
 
-/// The reason that the user gave for the job, without the suffix that marks a child job.
+/// The reason that the user gave for the job, without the text ` (part of <parent id>)` that is
+/// appended to the reason of a child job.
 fn reason_without_child_suffix(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()

@@ -86,9 +86,9 @@ async fn track_command(
     }
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
-        // The job has ended, but the outcome of one of its commands is still unknown. Wake the
-        // command agent to check this command again. It skipped the command while this task
-        // was watching it.
+        // The job has ended, but the outcome of one of its commands is still unknown. Wake the loop
+        // in `run_command_agent`, so that it examines this command again. That loop has skipped the
+        // command so far, because this task was responsible for it.
         engine.applied.notify_work_due();
     }
 }

@@ -78,9 +78,10 @@ async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealthVi
     }
 }
 
-/// Proposes a database job's state change, and retries until the change is in the raft log. A retry
-/// may log the change twice, which is harmless: the change is valid only for the database's current
-/// epoch or restart number, and applying the first entry changes that number.
+/// Proposes a job's change to a database's failover state, and retries until the change is in the
+/// raft log. A retry may log the change twice, but the duplicate has no effect. Each change names
+/// the value that it expects in one of the database's counters (of primary elections or of
+/// restarts). Applying the change advances that counter, so the duplicate no longer matches.
 async fn propose_step(
     engine: &Engine,
     proposal: DatabaseFailoverStepProposal,

@@ -35,8 +35,9 @@ async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> O
     .ok()
 }
 
-/// Sets a probe command's deadline and timeout to the remaining time that the master reports. The
-/// time counts from when the query was sent, because the response may have been delayed.
+/// Asks the master how much time is left for a command that sends a request to a device, and sets
+/// the command's deadline and timeout in `spec` accordingly. The remaining time is added to the
+/// moment at which this node asked, so that a delayed response cannot extend the deadline.
 ///
 /// # Errors
 /// The reason why the request must not be sent to the device.

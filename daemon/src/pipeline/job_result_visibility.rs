@@ -94,8 +94,9 @@ fn add_one_time_secrets(
     }
 }
 
-/// Returns the job's one-time secrets that have not expired at cluster time `clock_us`. The caller
-/// supplies the time, because `state.clock_us` advances only when a log entry is applied.
+/// Returns the job's one-time secrets, such as join tokens, that have not expired at `clock_us`.
+/// That time is on the clock that the raft log carries (cluster time). The caller supplies the
+/// current value, because `state.clock_us` advances only when a log entry is applied.
 fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [JobOutputSecretRef] {
     let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);

@@ -46,9 +46,10 @@ use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
-/// The maximum number of config changes that are undone to rebuild an old revision. The history
-/// stores a full copy of the configuration every `TREE_EVERY` revisions. The limit is twice that
-/// distance, because the newest copy reaches the history only after its change is marked committed.
+/// The maximum number of changes that are undone to rebuild an old configuration from a later full
+/// copy. The history stores a full copy every `TREE_EVERY` revisions. If the next copy has not
+/// reached the history yet, the rebuild starts from the current configuration, which is further
+/// away. The limit is therefore twice `TREE_EVERY`.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
 
 /// Allows one scan of the whole history at a time. Such a scan occupies a thread of the blocking
@@ -68,9 +69,9 @@ pub struct JobExecutionIdentity {
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
     pub nonce: String,
-    /// The handle of a job that is stored in the replicated state while it runs. `None` for an
-    /// unrecorded read and for a job that completes in a single log entry. Those jobs cannot run
-    /// commands.
+    /// The handle of a job that is stored in the replicated state while it runs. It is `None` for a
+    /// read job that leaves no history record, and for a job that a single log entry both submits
+    /// and completes. Those jobs cannot run commands.
     pub live: Option<RunningJobHandle>,
 }
 
@@ -498,9 +499,10 @@ impl DeviceAccessForJobs for DaemonJobEnvironment {
                 found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {
                     Some(found)
                 }
-                // On shutdown, abort the probe request only for a job that is not in the replicated
-                // state, because a caller is waiting for that job. A job in the replicated state
-                // continues under the next master instead.
+                // On shutdown, abort the device query only if the job exists just in this node's
+                // memory. Such a job cannot continue elsewhere, and its caller is waiting for a
+                // response. A job in the replicated state must not fail here, because the next
+                // master continues it.
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
@@ -529,8 +531,9 @@ impl DaemonJobEnvironment {
         state: &State,
         revision: u64,
     ) -> Result<(ConfigTree, u64), JobError> {
-        // The history stores a full configuration at every multiple of `TREE_EVERY`, and also for
-        // the first revision after a restore or recovery, which is a multiple of `GAP`.
+        // The history stores a full configuration at every revision that is a multiple of
+        // `TREE_EVERY`. It also stores one for the first revision after a restore or recovery, at
+        // which the revision numbers jump to the next multiple of `GAP`.
         for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
             if full >= state.revision {
                 continue;

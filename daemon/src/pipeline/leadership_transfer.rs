@@ -24,7 +24,8 @@ pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobE
     for next in candidates.iter().chain(&candidates) {
         engine.proposer.transfer_leadership(Some(*next));
         let stepped_down = role.wait_for(|role| !role.leads);
-        // Raft ignores a second transfer to the same member until the first one has timed out.
+        // Wait a little longer than one election timeout, after which raft abandons a pending
+        // leadership transfer. Until then, raft would ignore a retry with the same candidate.
         let wait = engine.cluster.election_timeout() + HAND_OVER_MARGIN;
         if tokio::time::timeout(wait, stepped_down).await.is_ok() {
             return Ok(());

@@ -1,6 +1,6 @@
 //! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and
-//! `job_runtime_services` gives the job access to commands, child jobs and devices. `command_agent` runs
-//! the commands on every node.
+//! `job_runtime_services` gives the job access to commands, child jobs and devices. `command_agent`
+//! runs the commands on every node.
 
 pub mod admission_limits;
 mod base_revision_check;

@@ -39,8 +39,9 @@ pub async fn run_node_command(
     let plain = serde_json::to_value(&request)
         .map_err(|error| log_internal_error("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
-    // Use a keyed digest, because the digest is stored in the replicated state and covers `stdin`
-    // and `env`. A plain hash would let a reader guess the secrets in them.
+    // Hash the command request with a secret key. The digest is stored in the replicated state, and
+    // the request's `stdin` and `env` may contain secrets. With an unkeyed hash, anyone who reads
+    // the state could test guesses for those secrets.
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let command = (sequence, request.key.as_str());
     let begun = Instant::now();
@@ -113,8 +114,9 @@ pub async fn decrypt_program_result(
         .map_err(|_| JobError::failed("the program's result cannot be read"))
 }
 
-/// Proposes to expire the device request if the cluster time `due_us` has passed, then sleeps for
-/// one poll interval.
+/// Proposes a log entry that marks the job's pending request to a device as expired, if its
+/// deadline `due_us` has passed on the cluster's replicated clock. Then sleeps for one poll
+/// interval.
 async fn expire_device_request_if_due(
     engine: &Engine,
     (job, key): (u64, &str),
@@ -132,9 +134,10 @@ async fn expire_device_request_if_due(
     Ok(())
 }
 
-/// Determines whether the command's node is online, is offline and still awaited, or has timed out.
-/// The wait started at `begun`. If the job is being stopped, the node counts as online, because the
-/// log entry that would start the command will be refused anyway.
+/// Determines whether the node that is to run a command is online, is offline and still awaited, or
+/// has been offline for too long. The wait started at `begun`. If the job is being stopped, the
+/// node is reported as online in order to end the wait. That cannot start the command, because the
+/// log entry that would start it is refused for a stopping job.
 fn command_node_liveness(
     engine: &Engine,
     job: u64,

@@ -15,9 +15,10 @@ use tiebeam_executor::saved_plan_params::complete_call_from_saved_plan;
 use tiebeam_jobs::saved_plan_records::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// Returns the saved plan (an earlier dry run) that the call applies, if any. For a firmware plan,
-/// returns `None` and passes the plan's id to `firmware_update` as its `plan` parameter, because
-/// that job validates its plans itself.
+/// Returns the saved plan (an earlier dry run) that the call's `plan` option names, if any. A plan
+/// for a firmware update is an exception, because the job `firmware_update` validates its plans
+/// itself. For such a plan, this function passes the plan's id to that job as a parameter, and
+/// returns `None`.
 pub(super) fn resolve_saved_plan(
     engine: &Arc<Engine>,
     user: &str,

@@ -16,8 +16,9 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// reaches the raft log, the schedule stays due, and the next poll tries again.
 pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun) {
     let opened = run.sealed_secrets.as_deref().map(|sealed| engine.keys.cluster.open(sealed));
-    // A new master may not have the cluster key for the schedule's secrets yet. In that case, leave
-    // the run for a later poll while the run is still within its start window.
+    // A new master may not yet have the cluster key that decrypts the schedule's secrets. In that
+    // case, return without starting the job, so that the next poll of the schedules tries again.
+    // Stop postponing once the run is `start_within_s` seconds late.
     let late_s = (engine.proposer.wall_now().0 - run.claim.due.0).unsigned_abs() / 1_000_000;
     if matches!(opened, Some(Err(KeyManagementError::UnknownKey(_))))
         && late_s < run.schedule.start_within_s

@@ -55,9 +55,10 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
         match round.wakeup {
             NextSchedulerWakeup::After(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             NextSchedulerWakeup::OnNotify(us) => tokio::select! {
-                // On the raft leader, also wake when applied entries may have made work due. This
-                // includes the first entry of the leader's term, after which the leader may
-                // schedule jobs as the master.
+                // On the raft leader, also wake when newly applied log entries may have given the
+                // scheduler work. Test for the leader and not for the master, because a leader
+                // becomes the master only by applying the first entry of its term, and that entry
+                // must wake the scheduler too.
                 _ = due.changed(), if role.borrow().leads => {}
                 _ = role.changed() => {}
                 () = tokio::time::sleep(Duration::from_micros(us)) => {}
@@ -134,8 +135,9 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
     }
 }
 
-/// Runs the job function until it returns or is abandoned. Returns the plan: the job's outcome and
-/// the changes to apply.
+/// Runs the job's function until it returns, or until a stopping job runs out of time. Returns the
+/// job's outcome and the state changes that the function asks for, which together are called the
+/// plan.
 async fn run_job_function_to_plan(
     engine: &Arc<Engine>,
     run: &mut JobFunctionDriver,
@@ -193,9 +195,9 @@ async fn run_job_function_to_plan(
                 if run.extend_grace_period(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
-                // On the first timeout of a stopping job, only stop waiting for its commands, so
-                // that the job function can return the results that are already known. On the
-                // second timeout, abandon the job function too.
+                // A job that was told to stop gets two timeouts. At the first, stop waiting for the
+                // job's commands, so that the job's function can return the results that it already
+                // has. At the second, stop waiting for the function too.
                 if stopping && give_up.send_replace(true) {
                     return run.abandoned_job_result(&engine.applied.state());
                 }
@@ -215,8 +217,9 @@ async fn decrypt_params(keys: &ClusterKeyRingHandle, job: &Job) -> Option<Params
     serde_json::from_slice(opened.expose()).ok()
 }
 
-/// Proposes the job's `Finish` entry, with retries. Returns true if the job function must run again
-/// to make a new plan.
+/// Proposes the `Finish` log entry, which holds the job's result and changes, and retries if
+/// necessary. Returns true if the result could not be applied and the job's function must run again
+/// to compute a new one.
 async fn propose_finish(
     engine: &Engine,
     run: &mut JobFunctionDriver,

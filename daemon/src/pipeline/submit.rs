@@ -3,8 +3,8 @@
 //! The checks run in this order: the job exists, kwargs and parameters are well formed, the caller
 //! is authorized, the call is not a duplicate, and no limit is exceeded. The job then runs at once
 //! and is logged as a single entry if possible, and is queued otherwise.
-//! [`tiebeam_executor::job_call_admission`] makes these decisions. After the checks, the work runs in
-//! its own task, so a client that disconnects does not interrupt it.
+//! [`tiebeam_executor::job_call_admission`] makes these decisions. After the checks, the work runs
+//! in its own task, so a client that disconnects does not interrupt it.
 
 use super::{admission_limits, job_function_runner, saved_plan_lookup};
 use crate::engine::Engine;
@@ -77,8 +77,8 @@ pub async fn start_job_by_name(
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// Like `start_job_by_name`, but takes the job's definition, so that unlisted jobs can be started
-/// too.
+/// Like `start_job_by_name`, but takes the job's definition. It can therefore also start internal
+/// jobs, which are not in the catalogue that clients see.
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
@@ -190,8 +190,9 @@ async fn start_admitted_job(
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
-/// Runs an unrecorded (volatile) read job, which leaves no history record. The result gets a job id
-/// from `ReadJobResultCache`, under which this node can store the result.
+/// Runs a read-only job without writing a history record, as the call option `volatile` requests.
+/// The result still gets a job id, which `ReadJobResultCache` issues, so that this node can cache
+/// the result under that id.
 ///
 /// # Errors
 /// Any refusal or failure that prevents a result.
@@ -209,9 +210,9 @@ pub async fn run_unrecorded_read(
     }
     let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
-        // Refuse the read, because this node is not the master. This node may already have applied
-        // changes that the new master does not serve yet. A client that read such a change here
-        // would then fail to find it on the new master.
+        // Refuse the read, because this node has lost leadership. It may have applied committed
+        // changes that the new master has not applied yet. A client could then see a change here,
+        // and fail to find it in its next read on the new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
@@ -379,8 +380,10 @@ async fn queue_job(
     let inputs = encrypt_params(engine, &call.params)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
     let started = propose_job_submission(engine, call, Body::Submit(Box::new(submission))).await?;
-    // A queued submission is rejected as stale only if it is a run of a schedule. The next poll of
-    // the schedules submits that run again if it is still due.
+    // `started` is `None` if the state machine rejected the log entry as outdated (stale). An entry
+    // that queues a job can be stale only if the job is a run of a cron schedule. No retry is
+    // needed here, because the cron controller submits the run again at its next poll if it is
+    // still due.
     started.ok_or_else(|| RpcError::new(ErrorCode::Internal, "the submission is stale"))
 }
 

@@ -18,8 +18,8 @@ use tiebeamd_host::managed_files::{
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
 use zeroize::Zeroizing;
 
-/// The folder in the data directory that keeps the files that a rollout with `force` has
-/// overwritten.
+/// The folder, inside the data directory, for the old versions of files that were overwritten when
+/// a file template was rolled out with the option `force`.
 const REPLACED_FOLDER: &str = "replaced-files";
 
 fn check_target_file_allowed(engine: &Engine, path: &Path) -> Result<(), String> {

@@ -138,7 +138,8 @@ fn check_snapshots(
     let mut sound = true;
     let names = disk.list_files(SNAPSHOT_FOLDER).unwrap_or_default();
     let mut newest: Option<NewestIntactSnapshotInfo> = None;
-    // A file that was still being written or fetched is not a snapshot.
+    // Check only the files named `snap-*`. A snapshot gets that name only once it is completely
+    // written or downloaded.
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         let path = format!("{SNAPSHOT_FOLDER}/{name}");
         match snapshot::read_and_verify(&mut disk, &path) {

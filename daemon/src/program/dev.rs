@@ -145,7 +145,8 @@ struct DevCluster {
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
-        // Stop all nodes together. Stopped one at a time, they would wait for each other.
+        // Signal all nodes before waiting for any of them. If the nodes were stopped one at a time,
+        // each node's shutdown would wait for the other nodes.
         node_process::stop_nodes(&mut self.nodes);
         // PostgreSQL instances keep running after their node's daemon exits, so stop them
         // separately.

@@ -40,7 +40,7 @@ pub struct RecoverArguments {
     /// Skip this log entry, which no node can apply; run this on every node
     #[arg(long, value_name = "INDEX")]
     skip_entry: Option<u64>,
-    /// The cluster's name, for scripts (default: ask on the terminal)
+    /// Confirm the recovery by giving the cluster's name (default: ask on the terminal)
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     /// Create a new CA, because this node does not have the old CA's key

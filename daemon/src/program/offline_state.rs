@@ -27,7 +27,7 @@ pub enum OfflineStateLoadError {
     /// The log could not be read.
     #[error("the log cannot be read")]
     Log(#[source] RaftLogError),
-    /// Acknowledged log data is lost.
+    /// The raft log is corrupt, and has lost data that this node had acknowledged as durable.
     #[error("the log is damaged: {0}")]
     Damaged(RaftLogCorruption),
     /// There is a snapshot and no log.
@@ -132,8 +132,9 @@ impl OfflineRaftStorage {
     /// The log is corrupt or missing, or an I/O error occurs.
     pub fn read(data: &Path) -> Result<OfflineRaftStorage, OfflineStateLoadError> {
         let mut disk = FilesystemRaftDisk::new(data);
-        // Read the snapshots before the log. On a running node, this order ensures that the log
-        // continues from a snapshot that was read.
+        // Read the snapshots before the log, because a running node may save a new snapshot between
+        // the two reads. In the opposite order, that snapshot could be newer than the last log
+        // entry that was read, and the log would not continue from it.
         let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
             .map_err(OfflineStateLoadError::Snapshots)?;
         let snapshots = snapshot::list_snapshot_indices(&mut disk, SNAPSHOT_FOLDER)

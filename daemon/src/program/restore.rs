@@ -108,8 +108,8 @@ pub enum ClusterBackupRestoreError {
     /// The files in the backup archive were taken at different raft log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
     Inconsistent(&'static str),
-    /// This node id cannot be used again. Each join under an id increments a 16-bit counter, and
-    /// this id's counter is exhausted.
+    /// The node id cannot be used again. The cluster counts in 16 bits how often each node id has
+    /// joined, and the count for this id has reached its maximum.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
     /// The restored node cannot be written to the configuration.
@@ -381,8 +381,8 @@ fn build_restore_params(
     })
 }
 
-/// Appends the backup's trailing records and the records of the restore to the unpacked history,
-/// then verifies the entire history.
+/// Appends two sets of records to the unpacked history: the backup's records that are newer than
+/// its segment files, and the records that document this restore. Then verifies the entire history.
 fn append_and_verify_history(
     data: &Path,
     from: Head,

@@ -42,8 +42,8 @@ use tokio::sync::watch;
 
 /// The file name of the unix socket in the data directory.
 pub const SOCKET: &str = "tiebeam.sock";
-/// The startup timeout of a node that is the only voter. It limits the wait for the node's
-/// election, and then each wait for the next log entry to be applied.
+/// The startup timeout of a node that is the only voter. The node must be elected within this time.
+/// While it then replays its log, no more than this time may pass between two applied entries.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Grace period for blocking tasks that still run at the end of shutdown.
 const BLOCKING_GRACE: Duration = Duration::from_secs(2);
@@ -60,7 +60,8 @@ pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonR
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
     hardening::harden_process().map_err(DaemonRunError::Hygiene)?;
-    // Raise the open-file limit before the API server reads that limit.
+    // Raise the open-file limit first, because the API server derives its maximum number of
+    // connections from that limit.
     tiebeamd_host::open_file_limit::raise_limit();
     let data = std::path::absolute(data).map_err(DaemonRunError::Runtime)?;
     let identity =
@@ -138,7 +139,8 @@ async fn serve_until_shutdown(
     // connections to learn their results from the log.
     transfer_leadership(&engine).await;
     engine.stop.cancel();
-    // Send a final report, so that the peers stop waiting for this node's progress.
+    // Tell the other members that this node is shutting down, so that they stop waiting for it to
+    // apply log entries.
     engine.cluster.announce_shutdown(membership_loop::build_member_report(&engine));
     front.shut_down_gracefully().await;
     stop_node(node).await;
@@ -201,8 +203,11 @@ fn record_startup_event(engine: &Arc<Engine>) {
     let (last, last_alive) = previous_daemon_exit::record_start(&engine.data);
     let last_alive =
         last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
-    // Versions before feature level 3 did not write the file `last-run`, which records how the
-    // previous run ended. Below that level, a missing file means an upgrade.
+    // The file `last-run` records how the daemon's previous run ended. A missing file normally
+    // means that this is the node's first start, but old daemon versions did not write the file.
+    // The cluster's feature level (the feature set that all members support) stays below `RECORDED`
+    // while such a version is in use. At such a level, take a missing file to mean that this node
+    // was just upgraded.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::feature_level::RECORDED;
     let how = match last {
         previous_daemon_exit::PreviousDaemonExit::None if is_upgrade => {
@@ -302,8 +307,9 @@ async fn wait_until_or_apply_stalls(
 /// for entries that are durable in the local log, so the log must have lost its newest entries.
 /// Checksums cannot detect such a loss.
 async fn ensure_raft_log_is_complete(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
-    // Read the history's newest index first and the state second. In this order the state can lag
-    // behind the history only if log entries were lost.
+    // Read the history's newest record index before the state. Both advance while entries are
+    // applied, so with the opposite order the history could appear to be ahead of the state
+    // although no log entry was lost.
     let history = engine.history.newest_index();
     let Ok(state) = engine.linearizable_state().await else { return Err(DaemonRunError::NoLeader) };
     let chain = state.chain.index;
@@ -324,8 +330,9 @@ async fn serve_in_damaged_mode(
     let found = report::chain(error);
     tracing::error!(found, "this node found damage: it serves nothing but its health");
     let keys = NodeKeys::load(data).map_err(DaemonRunError::Keys)?;
-    // Use an empty state, so that the node serves its own certificate. A certificate configured in
-    // the corrupt state cannot be trusted.
+    // Build the TLS configuration from an empty State, so that the node serves its own node
+    // certificate. The real State may configure another certificate, but cannot be trusted on a
+    // node with corrupt data.
     let own = tiebeam_core::State::default();
     let tls = served_certificate::build_tls_config(data, &keys, &own)
         .map_err(DaemonRunError::Certificates)?;

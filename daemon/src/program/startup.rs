@@ -230,9 +230,10 @@ impl OpenedNodeStorage {
         let recovered = LoadedRaftReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;
-        // The history may lack records that the snapshot covers. With other voters that is a
-        // repairable gap, because the snapshot may have come from the leader. A sole voter takes
-        // all its snapshots itself, so its history must be complete.
+        // The job history may lack records for log entries that the raft snapshot covers. That is
+        // normal if the leader sent the snapshot, because this node then never applied those
+        // entries. The missing records are later fetched from other members. A sole voter takes all
+        // its snapshots itself, so its history must be complete.
         let start = match alone {
             true => HistoryStoreOpenOptions::in_data_dir(data, None),
             false => HistoryStoreOpenOptions::for_recovery(
@@ -276,8 +277,9 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
     }
 }
 
-/// Returns the running commands whose job is no longer in the replicated state. A job that still
-/// holds locks because of an indeterminate outcome counts as present.
+/// Returns the running commands whose job is no longer in the replicated state. A job that ended
+/// with an unknown (indeterminate) outcome keeps its locks in the state, so its commands are not
+/// returned.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
         one.state == RecoveredCommandState::Running && replicate::is_job_archived(state, &one.job)

@@ -267,8 +267,9 @@ impl DaemonApiService for ClientRpcService {
         let led = engine.cluster.online_leader().is_some();
         let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
-        // A sole voter has no peer from which to fetch missing history records, so the node reports
-        // the gap and keeps serving.
+        // A node that lacks history records is normally not ready until it has fetched them from a
+        // peer. A sole voter has no such peer, so it counts as ready and only reports the missing
+        // records.
         let alone = master_succession::is_only_voter(&state, engine.identity.node_id);
         let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
         let health = crate::background::health::health_report(engine);

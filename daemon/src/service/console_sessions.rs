@@ -82,7 +82,8 @@ pub async fn open_session(
     claims.bound =
         Some(bearer_token::BearerTokenBrowserBinding::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
-        // Reuse the token id, so that a logout also revokes the tokens from before the renewal.
+        // A renewed session token keeps the id of the old token. A logout revokes tokens by id, so
+        // one logout revokes both the old and the renewed token.
         AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
         AuthMethod::Bearer { token_id } => claims.link_to_parent(token_id),
         _ => {}

@@ -202,8 +202,8 @@ pub async fn call_master(
 /// the master was lost.
 fn connection_lost_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
-        // Report the job as unfinished, as during a shutdown, so that the client calls `job_wait`
-        // again.
+        // Answer `false`, which means that the job has not ended yet, so that the client calls
+        // `job_wait` again. A master that is shutting down gives the same answer.
         return Ok(json!(false));
     }
     let text = "the master was lost with the call: whether it took effect is not known";
@@ -236,12 +236,15 @@ async fn forward_once(
     let (Some(master), Some(peers)) = (cluster.remote_master(), cluster.peers()) else {
         return CallForwardingOutcome::Unsent;
     };
-    // Use a random id, because a counter could collide with a call from before this node's restart.
+    // Give the call a random id, by which this node can later ask the master to cancel it. A
+    // counter would start again after a restart of this node, and could repeat the id of a call
+    // that the master is still running.
     forwarded.number =
         crate::local::keys::cluster_key::random_bytes().map_or(0, u64::from_le_bytes);
     let body = serde_json::to_vec(forwarded).unwrap_or_default();
     let sent = peer_rpc::build_post_request("/call".to_owned(), body);
-    // Blocking calls have no timeout. The peer connection detects a lost master.
+    // Methods that wait for a job or an event may take arbitrarily long, so they get no timeout. If
+    // the master dies, the connection to it fails, which ends the call.
     let method = forwarded.method.as_str();
     let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
     let limit = async {
@@ -286,8 +289,8 @@ async fn cancel_call_on_shutdown(
     while Instant::now() < until {
         let stop =
             peer_rpc::build_post_request(format!("/call-stop/{}", forwarded.number), Bytes::new());
-        // Repeat the stop request regardless of the response, because the stop request may reach
-        // the master before the call does.
+        // Ignore the response and keep repeating the stop request. A stop request can overtake the
+        // forwarded call, and the master then finds no call to stop.
         let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
         tokio::time::sleep(STOP_INTERVAL).await;
     }

@@ -19,8 +19,9 @@ pub fn can_answer_locally(method: &str, params: &Params) -> bool {
     method == "job_exec" && super::rpc_methods::requested_job_name(params) == Some(JOB)
 }
 
-/// Runs `what_happened` locally for a call that found no master. Returns `None` for any other call,
-/// and for one without a login or with invalid arguments.
+/// Answers a call from this node's own data, after no master was found for the call. Returns `None`
+/// if the call needs a master, the caller is not logged in, or the arguments of `job_exec` are
+/// malformed.
 pub async fn answer_locally(
     engine: &Arc<Engine>,
     call: &RpcCallContext,

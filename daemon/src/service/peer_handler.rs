@@ -253,7 +253,8 @@ fn login_required_error() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "log in again")
 }
 
-/// Checks the login again, because the forwarding node may have used an older State.
+/// Checks that the caller of a forwarded call is still logged in. The forwarding node has already
+/// checked this, but its copy of the replicated state may lag and miss a recent revocation.
 fn recheck_login(engine: &Engine, caller: &AuthenticatedCaller) -> Result<(), RpcError> {
     if matches!(caller.via, AuthMethod::Unix { uid: 0, .. })
         && !engine.settings.load().unix_socket.remote_root
@@ -295,8 +296,8 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
 }
 
 /// Returns whether a snapshot file that is about to be sent is corrupt. If the newest snapshot is
-/// corrupt, also requests a new snapshot. An idle cluster would otherwise keep offering the corrupt
-/// file.
+/// corrupt, also requests a new snapshot. An idle cluster writes no log entries that would trigger
+/// one, so this node would otherwise keep offering the corrupt file.
 async fn retake_snapshot_if_corrupt(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
@@ -313,8 +314,9 @@ async fn retake_snapshot_if_corrupt(engine: &Engine, index: u64) -> bool {
     is_damaged
 }
 
-/// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
-/// periodically, and retrying on every request would fill the disk.
+/// Whether this node may take a new snapshot because a peer asked for one. It may not if the last
+/// attempt failed. A failed snapshot is already retried periodically, and another attempt for every
+/// request would fill the disk.
 fn may_trigger_snapshot(missing: &LastRetryFailureTime) -> bool {
     missing.time_since_failure().is_none()
 }
@@ -408,10 +410,10 @@ async fn replicate_command_output(
     }
 }
 
-/// Whether the jobs that reference a command output exist. An output is deleted together with its
-/// jobs, so the output of a nonexistent job would stay forever. The requesting node may have
-/// applied more entries than this node, so this node catches up to the commit index before it
-/// returns false.
+/// Whether the jobs exist for which a peer asks this node to store a command output. An output is
+/// deleted only together with its jobs, so the output of a nonexistent job would stay forever. The
+/// peer may have applied more log entries than this node, so this node catches up to the commit
+/// index before it returns false.
 async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     if replicate::are_blob_refs_already_issued(&engine.applied.state(), refs) {
         return true;
@@ -453,8 +455,9 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     }
 }
 
-/// Runs a read-only probe request against devices. Only the master may send the request, because
-/// the master has checked the caller's rights.
+/// Runs a read-only probe request against devices. This node does not check the rights of the user
+/// who asked for the probe. It therefore accepts the request only from the master, which has
+/// checked them.
 async fn handle_device_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     if !engine.cluster.is_following(from.raft_id) {
         return error_response(StatusCode::FORBIDDEN, "only the master may request probes");
@@ -466,7 +469,8 @@ async fn handle_device_probe_request(engine: &Engine, from: PeerId, body: &[u8])
     plain_response(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
 }
 
-/// Responds with the microseconds left until the deadline for sending a request to a device.
+/// Tells a peer that is about to send a request to a device, such as a BMC, how many microseconds
+/// remain until that request expires and must no longer be sent. Only the master can answer.
 async fn serve_device_request_time_left(engine: &Engine, job: &str, key: &str) -> PeerResponse {
     match crate::pipeline::device_request_deadline::remaining_send_time_if_master(
         engine,
@@ -490,9 +494,11 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     }
 }
 
-/// Serves a cluster key to a member that lacks the key. A removed node cannot obtain a key that was
-/// created after its removal. This node gets such a key only after it has applied the removal, and
-/// by then it refuses the removed node.
+/// Serves a cluster key to a member that lacks the key.
+///
+/// A removed node cannot obtain a key that was created after its removal. The serving node receives
+/// such a key only after it has applied the removal, and from then on it refuses requests from the
+/// removed node.
 fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
         return error_response(StatusCode::FORBIDDEN, "only nodes of the cluster are given keys");

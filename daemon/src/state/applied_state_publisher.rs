@@ -24,8 +24,9 @@ pub struct AppliedStatePublisher {
     cluster: watch::Sender<u64>,
     /// Counts the changes of the buckets and their files.
     files: watch::Sender<u64>,
-    /// A counter that wakes the tasks of running jobs. It also covers jobs that ended with an
-    /// unknown outcome and still hold locks.
+    /// The counter behind `watch_due_work_while_jobs_run`. `notify_work_due` increments it only
+    /// while some job is running, or has ended with an unknown outcome and still holds locks, and
+    /// once more after the last such job is gone.
     running: watch::Sender<u64>,
     /// Whether any job was running, or held locks for an indeterminate outcome, at the last
     /// `notify_work_due`.
@@ -124,8 +125,9 @@ impl AppliedStatePublisher {
     /// State was published. The addition is needed because only log entries advance the replicated
     /// clock, and an idle cluster writes no entries.
     pub fn cluster_time_us(&self) -> u64 {
-        // Read the state and its publication time under one lock. Otherwise the elapsed time could
-        // count twice or not at all.
+        // Hold the lock while reading both the state and the time at which it was published.
+        // Otherwise a new state could be published between the two reads. Its clock already
+        // includes the time since the previous publication, which would then be counted twice.
         let published_at = lock(&self.published_at);
         let passed = published_at.elapsed().as_micros();
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
@@ -222,9 +224,9 @@ impl AppliedStatePublisher {
         receiver
     }
 
-    /// Waits until the job has been moved from the replicated state to the history. A job that
-    /// changed the configuration wakes its waiters twice: when the job ends and when its change is
-    /// committed.
+    /// Waits until the job has been moved from the replicated state to the history. One wakeup may
+    /// not be enough: a job that changed the configuration wakes its waiters when it ends, and
+    /// again when its wait for the members to apply the change is over.
     pub async fn wait_until_archived(&self, sequence: u64) {
         while let Some(receiver) = self.register_job_waiter(sequence) {
             // Ignore the channel error. If the sender were dropped without signalling, the loop
@@ -233,8 +235,9 @@ impl AppliedStatePublisher {
         }
     }
 
-    /// Returns a receiver that resolves when the job next ends or is committed. Returns `None` if
-    /// the job is not in the replicated state.
+    /// Returns a receiver that resolves at the job's next notification. A job notifies when it ends
+    /// and, if it changed the configuration, again when its wait for the members to apply the
+    /// change is over. Returns `None` if the job is not in the replicated state.
     fn register_job_waiter(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
         let mut waiters = lock(&self.job_waiters);
         if !self.state().jobs.contains_key(&sequence) {

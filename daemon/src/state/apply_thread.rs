@@ -30,7 +30,8 @@ use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::{oneshot, watch};
 
-/// The apply thread's State and the receivers of its effects.
+/// The data that the apply thread owns: the replicated State, and handles to the components that
+/// receive the effects of applied entries.
 pub struct RaftEntryApplier {
     /// This node's id.
     pub own: u32,
@@ -80,8 +81,9 @@ impl RaftEntryApplier {
                 }
             };
             if conf.is_empty() && term == self.state.term {
-                // Publish the applied index without sending a message. The raft thread reads the
-                // index on its next iteration, which saves a wakeup.
+                // Store the applied index in the shared atomic instead of sending it to the raft
+                // thread as a message, which would wake that thread. The raft thread reads the
+                // atomic in its next iteration.
                 applied.store(self.state.applied, Ordering::Release);
                 continue;
             }
@@ -113,7 +115,8 @@ impl RaftEntryApplier {
         self.applied.publish(self.state.clone());
         self.applied.reset_events(self.state.applied);
         self.applied.notify_job_ends(&ended);
-        // Commands of running jobs may have ended too, so their waiters check again.
+        // The snapshot may also show that commands of still running jobs have ended. Wake every
+        // task that waits for a command, so that it checks the new state.
         self.applied.notify_command_ends(&[], &before);
         self.applied.notify_work_due();
         self.applied.run_batch_callback();
@@ -126,7 +129,8 @@ impl RaftEntryApplier {
         let mut waiters: VecDeque<ProposalWaiter> = batch.waiters.into();
         for entry in &batch.entries {
             let waiter = take_waiter_for_entry(&mut waiters, entry, &mut batch_out);
-            // Name the index in the error, because `tiebeamd recover --skip-entry` needs it.
+            // If applying the entry panics, report the entry's log index. An operator needs that
+            // index to skip the entry with `tiebeamd recover --skip-entry`.
             exit_on_panic(
                 || format!("entry {} cannot be applied", entry.index),
                 || self.apply_entry(entry, waiter, &mut batch_out),
@@ -162,7 +166,9 @@ impl RaftEntryApplier {
     ) {
         let decoded;
         let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
-            // Raft replaces a conf change that it rejects with an empty entry.
+            // An empty entry has no proposal to apply, even if a proposer waits for this log index.
+            // That happens when raft rejects a proposed conf change and appends an empty entry in
+            // its place.
             (_, RaftLogEntryKind::Empty) => None,
             (Some(waiter), _) => Some(&waiter.proposal),
             (None, RaftLogEntryKind::Normal) => {
@@ -213,7 +219,7 @@ impl RaftEntryApplier {
     }
 
     /// Returns a new-master event if `entry` is the empty entry that begins a term. The entry does
-    /// not name its leader, so the leader is taken from the current raft role. An entry of an
+    /// not name its leader, and this node knows only the leader of the current term. An entry of an
     /// earlier term therefore produces no event.
     fn new_master_event(&self, entry: &RaftLogEntry) -> Option<Event> {
         let role = *self.role.borrow();
@@ -244,8 +250,10 @@ impl RaftEntryApplier {
     fn handle_effect(&mut self, effect: RaftApplyEffect, batch_out: &mut AppliedBatchEffects) {
         match effect {
             RaftApplyEffect::Archive(archived, record) => {
-                // The history has a second hash chain, over the records' digests. Tell the history
-                // writer where that chain starts, before the chain's first record becomes visible.
+                // The history has two hash chains: one over whole records, and one over their
+                // digests, which stays verifiable after a record's content is deleted. The digest
+                // chain may start at a later record. Tell the history writer where it starts,
+                // before that record becomes visible to readers.
                 let proof = self.state.chain.proof;
                 self.history.set_digest_chain_start(proof.first, proof.begin);
                 let taken = match record {

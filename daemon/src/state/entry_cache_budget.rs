@@ -14,8 +14,9 @@ const RETAINED_ALONE: u64 = 512;
 const RETAINED_SHARED: u64 = 10_000;
 /// Bytes of payload that stay in memory.
 const BYTES_MAX: u64 = 16 << 20;
-/// The factor by which the cache limits grow while a member fetches a snapshot. The entries after
-/// that snapshot must stay cached, or under load the member would need one snapshot after another.
+/// The factor by which the limits of the log entry cache grow while a member fetches a snapshot.
+/// The member needs the entries after that snapshot next, and they are sent only from this cache.
+/// If they were evicted during the download, the member would need another snapshot.
 const SNAPSHOT_FACTOR: u64 = 8;
 
 /// Whether this node is the only member. Learners count, because they need entries too.
@@ -61,9 +62,9 @@ impl RaftEntryCacheBudget {
         self.batches.push_back((last.index, bytes));
     }
 
-    /// Limits `index`, up to which the on-disk log is being compacted, to the entries that the
-    /// cache has already released. Compaction must not evict newer entries from memory, because
-    /// lagging members may still need them.
+    /// Returns the smaller of `index` and the index up to which entries are already evicted from
+    /// memory. `index` is the point up to which the on-disk log is being compacted. The limit keeps
+    /// compaction from evicting cached entries that lagging members may still need.
     pub fn clamp_to_eviction_floor(&self, index: u64) -> u64 {
         index.min(self.floor)
     }

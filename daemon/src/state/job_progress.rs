@@ -63,7 +63,8 @@ impl JobProgressTracker {
             progress_log.updates.pop_front();
         }
         progress_log.updates.push_back(update);
-        // Increment under the lock, so that the count stays consistent with the updates.
+        // Increment the total count of updates while the list of updates is still locked. Readers
+        // use the count to find their position in that list, so both must change together.
         self.count.send_modify(|count| *count += 1);
     }
 

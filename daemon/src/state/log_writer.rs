@@ -121,8 +121,8 @@ fn handle_message(
             Err(error) => {
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
-                // Tell the other members the cause first. The raft thread then halts this node when
-                // it receives `PersistFailed`.
+                // Tell the other members why this node fails before sending `PersistFailed`,
+                // because that message makes the raft thread halt this node.
                 super::broadcast_fatal_cause(format!("its log cannot be written: {why}"));
                 let _ = raft.send(RaftThreadMessage::PersistFailed);
                 false

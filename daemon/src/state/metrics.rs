@@ -50,8 +50,8 @@ pub struct NodeMetrics {
     pub progress: JobProgressTracker,
 }
 
-/// Counts the log entries that cannot be compacted until a majority has the entries' history
-/// records on disk.
+/// Counts the raft log entries whose compaction is blocked. Applying an entry can produce job
+/// history records, and the entry is kept until a majority of the voters has those records on disk.
 #[derive(Default)]
 pub struct BlockedLogCompactionMetrics {
     entries: AtomicU64,

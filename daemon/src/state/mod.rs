@@ -1,10 +1,11 @@
-//! Runs the replicated state machine on this node: the threads for raft, the log and apply.
+//! Runs the replicated state machine on this node: the threads that run raft, write the log and
+//! apply entries.
 //!
 //! `raft_thread` owns the raft node and does no I/O, `log_writer` owns the log, `apply_thread` owns
-//! State, and `snapshotter` writes snapshots of State. Group commit results from draining the queue
-//! at each stage, without timers. `proposal_queue` buffers proposals while a replication round is
-//! in flight. The rest of the daemon proposes through `proposer` and reads State from
-//! `applied_state`.
+//! State, and `snapshotter` writes snapshots of State. Each thread handles everything in its queue
+//! at once, which results in group commit. `proposal_queue` buffers new proposals while the
+//! previous batch is being replicated. The rest of the daemon proposes through `proposer` and reads
+//! State from `AppliedStatePublisher`.
 //!
 //! These modules assert their invariants. A failure logs its cause and exits the process, because a
 //! partly working node is worse than a stopped one.

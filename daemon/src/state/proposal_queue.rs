@@ -1,5 +1,6 @@
-//! The queue of proposals for the raft thread. A new proposal does not wake the raft thread while a
-//! round of replication is in progress. The thread takes all queued proposals when the round ends.
+//! The queue in which proposals wait to be replicated as one batch, called a round. Raft takes the
+//! queued proposals only when the previous round is committed and enough proposals for the next
+//! round have arrived. Most proposals are therefore queued without waking a thread.
 
 use crate::state::proposer::{PendingProposal, ProposeError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -25,7 +26,8 @@ impl ProposalQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Enqueues or rejects a proposal. Returns whether the raft thread must be woken.
+    /// Enqueues or rejects a proposal. Returns true if enough proposals are now queued for raft to
+    /// replicate them as the next batch.
     pub fn push(&self, proposed: PendingProposal) -> bool {
         let mut waiting = self.lock();
         let bytes = waiting.bytes + proposed.payload.len();

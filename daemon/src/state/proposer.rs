@@ -205,9 +205,10 @@ impl Proposer {
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
-                // Each proposal advances the cluster clock by the elapsed time in its header. A
-                // rejected proposal did not, so hand its time to the next proposal. `NotMaster` is
-                // excluded, because the new master's entries then account for that time.
+                // The replicated cluster clock advances by the elapsed time that each applied
+                // proposal carries. A rejected proposal is never applied, so let the next proposal
+                // carry its time. Do not do so after `NotMaster`, because the new master's entries
+                // already include that time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.refund_elapsed_us(elapsed_us);
                 }

@@ -1,9 +1,12 @@
-//! The raft thread, which owns the raft node and does no I/O. It drains its queue into the node,
-//! and dispatches the node's outputs to the log writer, the apply thread and the peers.
+//! Drives the raft node, and does no I/O. This module feeds messages into the node, and dispatches
+//! the node's outputs to the log writer, the apply thread and the peers. `super::raft_inbox`
+//! decides on which thread that happens.
 //!
-//! A leader's snapshot is downloaded before the raft node sees the snapshot message, as in the
-//! simulation tests. A node that has accepted a snapshot message is unresponsive until the snapshot
-//! is durable, which could leave two of three voters without a master.
+//! A follower downloads a leader's snapshot first, and only then passes the snapshot message to its
+//! raft node. The simulation tests use the same order. A raft node that has accepted a snapshot
+//! message is unresponsive until the snapshot is durable. If that time included the download, the
+//! follower could not vote meanwhile, and two running voters out of three could be unable to elect
+//! a master.
 
 mod snapshot_offers;
 #[cfg(test)]
@@ -492,8 +495,9 @@ impl RaftThread {
     fn handle_output(&mut self, output: RaftNodeOutput) {
         match output {
             RaftNodeOutput::Persist(group) => {
-                // Tell the outbox that a message to the leader will follow soon: the
-                // acknowledgement that is sent once these entries are durable.
+                // This follower will acknowledge the entries to the leader as soon as they are
+                // durable. Tell the connection to the leader now, so that it can send its other
+                // frames together with that acknowledgement.
                 if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
                     self.outbox.announce_upcoming_message(leader);
                 }
@@ -552,13 +556,13 @@ impl RaftThread {
     }
 
     fn request_snapshot_for_peer(&mut self, peer: u64) {
-        // Register the member as waiting for a snapshot, so that the log entries after the
-        // snapshot are retained. Otherwise, under load, those entries would be gone before
-        // the member could use the snapshot.
+        // Register the member as waiting for a snapshot, so that the log entries after the snapshot
+        // stay in memory. Under load, those entries would otherwise be evicted before the member
+        // has installed the snapshot, and the member would need another one.
         self.offered.insert(peer, (Instant::now(), 0));
-        // Request a snapshot only if the last attempt did not fail. A failed snapshot is
-        // already retried periodically, and retrying on every heartbeat would fill the
-        // disk.
+        // Ask for a new local snapshot, unless the last attempt to write one failed. A failed
+        // snapshot is already retried periodically. Raft repeats its demand for a snapshot with
+        // every heartbeat, and writing one that often would fill the disk.
         if self.metrics.snapshot_missing.time_since_failure().is_none() {
             let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
         }
@@ -628,8 +632,9 @@ fn refusal_to_proposal_result(reason: replica::RaftRequestRefusalReason) -> Prop
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),
         R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),
-        // The conf change was based on an outdated membership or leader. The state machine reports
-        // the same situation as `Stale`.
+        // Raft refused a membership change that was based on an outdated view of the members or the
+        // leader. Return `Stale`, which is also the result when the state machine rejects an
+        // outdated change.
         R::InvalidChange(_) | R::IsLeader => Ok(ApplyResult::Stale),
         R::InvalidPayload => Err(ProposeError::TooLong),
     }

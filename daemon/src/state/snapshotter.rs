@@ -27,10 +27,13 @@ use tiebeamd_store::history::HistoryWriterHandle;
 
 /// The maximum number of entries between two snapshots.
 const EVERY_ENTRIES: u64 = 100_000;
-/// The number of entries after which an early snapshot is taken, if snapshots are cheap. At about
-/// 40 µs per entry, the replay at startup then takes about 100 ms.
+/// The number of log entries after which a snapshot is taken ahead of the regular interval,
+/// provided that snapshots take little time. Replaying this many entries at startup takes about 100
+/// ms, at about 40 µs per entry.
 const CHEAP_ENTRIES: u64 = 2_500;
-/// The log bytes after which an early snapshot is taken, for workloads with few but large entries.
+/// The amount of log, in bytes, after which a snapshot is taken ahead of the regular interval to
+/// keep the replay at startup short. This threshold matters for workloads with few but large
+/// entries.
 const CHEAP_BYTES: u64 = 2 << 20;
 /// The minimum pause between early snapshots (those taken ahead of the regular interval), as a
 /// multiple of the time that the last snapshot took.
@@ -111,8 +114,9 @@ impl Snapshotter {
     }
 
     /// Whether a snapshot is worth taking before the regular limits are reached. The first such
-    /// snapshot is taken right after the log replay at startup, so that a node that is killed
-    /// repeatedly does not replay more entries each time.
+    /// snapshot may be taken as soon as the log replay at startup ends. Otherwise a node that is
+    /// repeatedly killed soon after it starts would never take one, and would have more entries to
+    /// replay each time.
     fn is_early_snapshot_due(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);

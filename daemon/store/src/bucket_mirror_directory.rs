@@ -146,9 +146,9 @@ impl LocalBucketMirrorDirectory {
     pub fn remove_copy(&self, path: &str) -> io::Result<()> {
         let parents = self.parent_directories(path);
         let target = self.path_of_copy(path);
-        // Delete nothing if `target` is now a directory, because that directory holds copies of
-        // newer files. Also delete nothing if a parent is not a real directory, because a symlink
-        // could lead outside the bucket.
+        // Delete nothing if `target` is a directory. The bucket then has newer files below the
+        // deleted file's path, and the directory holds their copies. Also delete nothing if a
+        // parent is not a real directory, because a symlink could lead outside the bucket.
         if !parents.iter().all(|parent| is_non_symlink_directory(parent))
             || is_non_symlink_directory(&target)
         {

@@ -103,7 +103,8 @@ pub fn replace_atomically(
 }
 
 fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableFileWriteError> {
-    // An existing file can only be the leftover of a crashed process with the same pid.
+    // Remove any file that already has the temporary name. The name contains this process's pid, so
+    // such a file is the leftover of a crashed process that had the same pid.
     let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new()
         .write(true)

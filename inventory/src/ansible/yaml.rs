@@ -54,7 +54,8 @@ fn read_group(
     model: &mut AnsibleInventory,
     builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
-    // `_meta` holds host variables and is not a group.
+    // In the output of `ansible-inventory --list`, the entry `_meta` is not a group but holds the
+    // variables of each host. Read it as part of the group `all`, which contains every host anyway.
     let name = if group.text == "_meta" { "all" } else { &group.text };
     model.get_or_add_group(name, group.place.line);
     for (key, node) in map_members(node) {

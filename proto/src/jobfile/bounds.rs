@@ -3,8 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The name of the bounds file at the top of the directory. It is JSON because released versions of
-/// `tiebeam verify` read every `.yaml` file as a job.
+/// The name of the file that stores the [`Bounds`] at the top of a directory of job files. The file
+/// is JSON and not YAML, because released versions of `tiebeam verify` would mistake any `.yaml`
+/// file for a job file.
 pub const NAME: &str = "bounds.json";
 
 /// The record indexes between which job files must exist. The default requires no files.

@@ -200,8 +200,9 @@ pub struct PluginResultFile {
     /// configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merge: Option<Map<String, Value>>,
-    /// The key path of each value in `merge` that contains a secret. The node that ran the program
-    /// sets this field, not the program.
+    /// The key path of each value in `merge` that contains a secret. The daemon sets this field
+    /// after the program has run. The job fails unless the configuration's schema marks each of
+    /// these paths as secret.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub secret_paths: Vec<Vec<String>>,
 }

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 /// Maximum number of manual edits that a summary lists.
 const LISTED_EDITS_MAX: usize = 3;
 
-/// Maximum time between the last moment at which a killed node was known to be running and the
-/// moment at which it died.
+/// The uncertainty in the start of an outage. A killed node's outage is dated from the last moment
+/// at which the node was known to be running, and the node may have run up to this much longer. A
+/// shorter overlap of all nodes' outages therefore does not prove that the whole cluster was down.
 const LAST_ALIVE_SLACK_US: i64 = 6_000_000;
 
 /// Summarises the failures and the activity of a period.

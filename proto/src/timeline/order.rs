@@ -47,8 +47,9 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let mut newest = 0;
     let mut stops = BTreeSet::new();
     for (index, seen) in records {
-        // Skip a duplicate stop event. A node that stops sends its stop reason to every other node,
-        // so two successive masters may both record the same stop.
+        // Skip a duplicate `stopped` event. A node that shuts down tells every other node why, and
+        // the master records that. If the master changes, the new master may record the same
+        // shutdown again.
         if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
             continue;
         }
@@ -110,8 +111,9 @@ fn correct_for_clock_steps(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
 /// before which the event belongs.
 fn position_local_event(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    // Find the last record that certainly precedes this event. A clock jump that is ordered at the
-    // same raft index `after` does not count. The jump happened at an unknown time after that
+    // Find the last record that certainly precedes this event. `after` is the last raft index that
+    // the reporting node had applied when it observed the event. Skip a record of a clock jump that
+    // is sorted at that same index. Such a jump is only known to have happened after that raft
     // entry, so it may be later than this event.
     let was_known =
         |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
@@ -120,9 +122,10 @@ fn position_local_event(logged: &[Placed], offsets: &[i64], mut one: Placed) -> 
     let end = logged.partition_point(|other| other.log < one.log).max(begin);
     let earliest = begin.checked_sub(1).map_or(i64::MIN, |at| logged[at].time.0 - EXACT_US);
     let latest = logged.get(end).map_or(i64::MAX, |next| next.time.0 + EXACT_US);
-    // The clock may have been changed between the event and its report. List the possible clock
-    // offsets, most likely first, and use the first one that puts the event's time between
-    // `earliest` and `latest`.
+    // The error of the node's clock at the time of the event is uncertain, because a clock may have
+    // been set between the event and its report. Try the candidate offsets, most likely first. Use
+    // the first one that puts the event's corrected time between `earliest` and `latest`, the times
+    // of the surrounding raft entries.
     let likely = match one.seen.clock_offset_us {
         Some(own) => [offsets[end].saturating_add(own), offsets[begin], 0],
         None => [offsets[begin], offsets[end], 0],

@@ -78,9 +78,10 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
             "master" => {
                 end_outage(&mut all, node, time);
                 if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
-                    // If the previous master restarted since the preceding election, that restart
-                    // caused this change of master. Add the new master to that outage instead of
-                    // starting another outage.
+                    // If the previous master has restarted since the last election, this change of
+                    // master belongs to the outage that ended with that restart. Record the new
+                    // master in that outage, instead of starting a second outage for the previous
+                    // master.
                     let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
                     match last_outage(&mut all, before).filter(is_cause) {
                         Some(outage) => outage.heir = Some((node, time)),
@@ -143,9 +144,8 @@ impl Outage {
                 format!("{name} was away from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {
-                // The message says only that no restart was reported. The node may still have
-                // restarted, because its `started` event is recorded shortly after it responds
-                // again.
+                // Do not claim that the node kept running. A restarted node responds again shortly
+                // before its `started` event is recorded, so that event may still be on its way.
                 format!("{name} did not respond from {from} to {to}, and has reported no restart")
             }
             (None, to) => {

@@ -41,7 +41,8 @@ pub struct Seen {
     pub scheduling: SeenScheduling,
     /// The indexes of the raft log entries from which this record was created.
     pub log: Entries,
-    /// The job's id, for an addendum.
+    /// The id of the job to which this record adds a late result or note, if the record is such an
+    /// addendum.
     pub addendum: Option<String>,
     /// The type of an audit record.
     pub audit: Option<String>,

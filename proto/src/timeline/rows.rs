@@ -54,8 +54,8 @@ pub struct Row {
     /// The number of identical occurrences folded into this row.
     #[serde(skip_serializing_if = "is_one")]
     pub count: u64,
-    /// The raft log index of the record's last entry, or 0 for a record written before cluster
-    /// feature level 3.
+    /// The raft log index of the record's last entry. It is 0 for a record from an older daemon
+    /// version (before cluster feature level 3), which stored no log index.
     pub log: u64,
     /// The record's index in the chain, or 0 if it is not archived yet.
     pub record: u64,
@@ -211,8 +211,9 @@ pub(super) fn describe_failure(seen: &Seen, outcome: Option<Outcome>, names: &Na
     let word = outcome.map_or("not over", Outcome::name);
     let why = seen.result.result_desc.as_deref().unwrap_or("no reason was given");
     let why = ellipsize(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
-    // Quote a failed command's last output line only if it adds information. A line of JSON is a
-    // device's raw response, from which the job has already derived its error message.
+    // Quote a failed command's last output line only if it adds something to the job's error
+    // message. Skip a line that the message already contains. Also skip a line of JSON, which is a
+    // device's raw response from which the message was derived.
     let adds_something = |line: &&str| !line.starts_with('{') && !why.contains(line);
     match failed().map(|one| one.last_line.as_str()).find(adds_something) {
         Some(line) => format!("{word}{place}: {why}; it printed \"{line}\""),

@@ -29,7 +29,9 @@ fn syntax_error(error: &Error) -> YamlError {
 
 struct JsonNodeReader<'a> {
     text: &'a str,
-    /// The byte offset of the previous value. Counting lines from there keeps parsing linear.
+    /// The byte offset of the previously parsed value. The next value's line and column are counted
+    /// from this offset, because counting from the start of the input each time would take
+    /// quadratic time.
     offset: usize,
     place: Place,
 }

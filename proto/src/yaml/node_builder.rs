@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads one document; `None` if there is nothing in it.
 pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
-    // The limit on the number of values grows with inputs above 1 MiB. Such an input cannot be an
-    // untrusted request body. It is a local file of the caller, such as a list of all devices.
+    // For an input above 1 MiB, raise the limit on the number of values in proportion to the
+    // input's size. A remote client cannot use this to exhaust memory, because request bodies are
+    // limited to 1 MiB. A larger input is the user's own local file, such as a list of all devices.
     let left = VALUES_MAX.max(text.len() / 8);
     let mut reader = YamlNodeTreeBuilder { text, events, anchors: BTreeMap::new(), budget: left };
     loop {
@@ -196,8 +197,8 @@ fn alias_expansion_cost(node: &Node) -> usize {
     }
 }
 
-/// The number of nesting levels below a node, which is 0 for a scalar. An alias to the node nests
-/// that many levels deeper than the alias's own position.
+/// The number of nesting levels below a node, which is 0 for a scalar. A YAML alias copies the
+/// node, so these levels count toward the nesting limit at the place where the alias is used.
 fn nesting_depth(node: &Node) -> usize {
     let below = match &node.content {
         Content::Scalar { .. } => None,

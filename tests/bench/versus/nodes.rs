@@ -27,7 +27,7 @@ fn address(nth: usize) -> SocketAddr {
 }
 
 impl BenchCluster {
-    /// Initializes and starts the three nodes.
+    /// Initializes and starts three nodes of the `tiebeamd` beside this program.
     pub async fn start(folder: &Path) -> BenchCluster {
         let program = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
         let password = folder.join("password");

@@ -61,8 +61,9 @@ impl CliJobParamValue {
         }
     }
 
-    /// Returns warnings for words such as `1e5` that may have been meant as numbers. Skips values
-    /// at and below the JSON pointers in `strings`.
+    /// Returns a warning for each unquoted word such as `1e5`, which is parsed as a string but may
+    /// have been meant as a number. The JSON pointers in `strings` mark the values that are
+    /// expected to be strings, and these get no warning.
     pub fn ambiguous_number_warnings(&self, strings: &[String]) -> Vec<String> {
         let warnings =
             |(node, source): &(Node, Rc<str>)| node.warnings_for_ambiguous_numbers(source, strings);
@@ -94,8 +95,8 @@ pub fn parse_inline_params(words: &[String]) -> Result<CliJobParamsByName, CliEr
         None => Ok(CliJobParamsByName::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
-        // Use the `name=value` syntax only if the first word has that form. `nodes: rack=r1`
-        // therefore remains a single parameter.
+        // Use the `name=value` syntax only if the first word has that form. In `nodes: rack=r1`,
+        // the word `rack=r1` is therefore the value of `nodes`, not a second parameter.
         Some(first) if split_assignment(first).is_some() => parse_assignments(words),
         Some(_) => parse_name_value_pairs(words),
     }

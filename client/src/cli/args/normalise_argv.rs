@@ -81,8 +81,9 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
             && word.chars().all(|c| c.is_ascii_lowercase() || c == '_' || c == '-')
     };
     let commands = root.get_subcommands().map(clap::Command::get_name);
-    // A word that resembles a command counts as a mistyped command, unless it is only a prefix of
-    // that command. Prefixes such as `device` and `job` are also the first words of job names.
+    // Decide whether the first word is a subcommand, possibly mistyped, and must be left to clap. A
+    // word that is only a prefix of a subcommand, such as `device` of `devices`, does not count.
+    // Such a word may begin a job name: `device status` means the job `device_status`.
     let is_command = nearest(noun, commands)
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
     // For the commands in `COMMANDS_WITH_JOBS`, a verb that is not a subcommand names a job. For
@@ -194,8 +195,8 @@ fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
 }
 
 /// Whether `word` begins with `-o` and follows a job parameter. Such a word is part of the
-/// parameter's value, because scripts pass `-o` in values. Only the long form `--output` counts as
-/// an option there.
+/// parameter's value, because values often hold the options of another program, as in `ssh -o …`.
+/// After a job parameter, the output format can be chosen only with the long form `--output`.
 fn is_dash_o_inside_param_value(word: &str, inline: &[String]) -> bool {
     word.starts_with("-o") && inline.iter().any(|word| is_param_key(word) || word.contains(": "))
 }

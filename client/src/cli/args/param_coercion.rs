@@ -37,8 +37,10 @@ fn string_typed_json_pointers(
     name: &str,
     declared: &Parameter,
 ) -> Vec<String> {
-    // For a list or map of strings, return the empty pointer, which covers the whole value. Check
-    // this first, because an older daemon's schema lacks the `x-strings` list that is read below.
+    // If the parameter is declared as a list or map of strings, return the empty JSON pointer,
+    // which covers the whole value. This works with older daemons too. Otherwise use `x-strings`, a
+    // list of pointers to the string fields, which only newer daemons put in the parameter's JSON
+    // Schema.
     if declared.texts {
         return vec![String::new()];
     }

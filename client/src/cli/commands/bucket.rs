@@ -113,7 +113,8 @@ fn get(session: &mut CliSession, from: &str, to: &Path) -> Result<(), CliError> 
     let name = from.rsplit('/').next().unwrap_or_default();
     let target = if to.is_dir() { to.join(name) } else { to.to_owned() };
     let failed = |source| CliError::File { what: "write", path: target.clone(), source };
-    // Write directly to a device or a pipe. Renaming a temporary file would replace it.
+    // If the target is a device or a pipe, write to it directly. Downloading to a temporary file
+    // and renaming that file would replace the device or pipe with a regular file.
     if target.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return Ok(download(&mut File::create(&target).map_err(failed)?).map(drop)?);
     }

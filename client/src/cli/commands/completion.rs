@@ -57,8 +57,9 @@ pub fn completion_script(shell: Shell) -> String {
     clap_complete::generate(shell, &mut commands::visible_root_command(), "tiebeam", &mut bytes);
     let mut script = String::from_utf8_lossy(&bytes).into_owned();
     if shell == Shell::Zsh {
-        // Zsh loads this script as the body of the function `_tiebeam`. Remove the dispatch code
-        // that clap generates at its end, because the snippet in `ZSH` has its own.
+        // Clap ends its zsh script with a block that calls or registers the completion function
+        // `_tiebeam`. Remove that block, because the snippet `ZSH`, which is appended below, has
+        // its own version that also completes job names.
         script = script.replacen("#compdef tiebeam\n", "#compdef tiebeam confd_client\n", 1);
         if let Some((functions, _)) = script.rsplit_once("\nif [ \"$funcstack[1]\"") {
             script.truncate(functions.len());

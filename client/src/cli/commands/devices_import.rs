@@ -174,8 +174,9 @@ fn is_registered_device(name: &str, session: &mut CliSession) -> bool {
     session.client().is_ok_and(list)
 }
 
-/// Splits the devices into JSON strings that each fit into a request. Each chunk also includes the
-/// PDUs that power its devices, because the dry run of a chunk does not see the other chunks.
+/// Splits the devices into chunks, which are JSON strings that each fit into a request. Each chunk
+/// also includes the PDUs that power its devices. A device may refer only to a known PDU, and the
+/// dry run of one chunk does not know the PDUs in other chunks.
 fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut piece = Map::new();

@@ -35,8 +35,8 @@ pub struct FollowCommand {
     /// Show events of all jobs that you may see, not only your own
     #[arg(long, conflicts_with = "job")]
     all: bool,
-    /// Only these kinds: stage, command, progress, config, node, cluster, master. Those that are
-    /// not about a job (the last three) are shown only if you list them
+    /// Only these kinds of events: stage, command, progress, config, node, cluster, master. The
+    /// kinds node, cluster and master are shown only if you list them
     #[arg(long, value_name = "KIND", value_delimiter = ',', conflicts_with = "job")]
     kinds: Vec<String>,
     /// Begin after this event

@@ -104,8 +104,8 @@ pub fn print_job_help(job: &str, session: &mut CliSession) -> Result<CliExitStat
     if session.screen.json {
         session.print_value(&json!(client.job_desc(job)?.details))?;
     } else {
-        // Call `job_desc` first, because it returns a typed error for an unknown job. `job_help`
-        // may return an ordinary string.
+        // Call `job_desc` only to check that the job exists. If it does not, the error has a hint
+        // that points to `tiebeam jobs`.
         client.job_desc(job)?;
         session.print(&render_job_help(&client.job_help(job)?, &session.screen))?;
     }

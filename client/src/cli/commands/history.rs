@@ -14,14 +14,15 @@ use tiebeam_proto::{ErrorCode, RpcError, Stage};
 /// The most records fetched per call.
 const PAGE_SIZE: u64 = 200;
 
-/// List jobs: running jobs first, then the others, most recently ended first
+/// List, search or count jobs: running jobs first, then the others, most recently ended first
 ///
 /// On a terminal a table without reads, in local time; in a pipe one tab-separated line each (id,
-/// submitted in UTC, name, user, outcome or stage, revision, reason); with -j the records. You see
-/// your own jobs; root, members of exaadm and auditors see all.
+/// submitted in UTC, name, user, outcome or stage, revision, reason, and with --text the excerpt);
+/// with -j the records. You see your own jobs; root, members of exaadm and auditors see all.
 ///
 ///   tiebeam history --by alice --outcome failed --since yesterday
-///   tiebeam history verify /var/lib/tiebeam/jobs
+///   tiebeam history --text 'no space' --since 7d
+///   tiebeam history --count day,outcome --name command_run
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "history", verbatim_doc_comment, args_conflicts_with_subcommands = true)]
 pub struct ListJobHistoryCommand {

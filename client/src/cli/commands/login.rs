@@ -73,8 +73,9 @@ impl RunnableSubcommand for LoginCommand {
         // Ignore the saved token. The login request must not carry an old token, and the token's
         // file may no longer exist.
         target.token_file = None;
-        // Allow the client certificate even if it belongs to another user, because the password
-        // determines who logs in.
+        // Present the saved client certificate even if it belongs to another user. The cluster may
+        // require a certificate for the connection, and `user_login` identifies the user by name
+        // and password, not by the certificate.
         target.foreign_cert = false;
         let client = target.clone().into_client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
@@ -126,7 +127,8 @@ impl RunnableSubcommand for LogoutCommand {
     }
 }
 
-/// Fetches the addresses of all nodes, because the token is valid on each of them.
+/// Fetches the addresses of all nodes, which are saved with the login. The token is valid on every
+/// node, so later commands can use any node that responds.
 fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
     let listed = client.run("node_list", json!({}), &StartOptions::volatile());
     node_address_cache::node_addresses(
@@ -175,8 +177,9 @@ fn save_login(
     let content = serde_json::to_value(&content).map_err(|e| CliError::usage(e.to_string()))?;
     let text = jobfile::yaml(&content);
     if std::fs::read_to_string(&file).ok().as_deref() != Some(text.as_str()) {
-        // Delete the old token first. If a later step fails, the old token must not remain next to
-        // another cluster's addresses.
+        // Delete the old token before rewriting `client.yaml`, which may now name another cluster.
+        // If writing the new token then failed, later commands would otherwise send the old token
+        // to that other cluster.
         match std::fs::remove_file(&token_file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(failed(&token_file)(error));

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 ///   tiebeam what-happened --since 1h
 ///   tiebeam what-happened app/web/port
 ///   tiebeam what-happened n12 --since yesterday
-///   tiebeam what-happened 11.951
+///   tiebeam what-happened 11.951 --from case-4711.jsonl
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "what-happened", verbatim_doc_comment)]
 pub struct WhatHappenedCommand {

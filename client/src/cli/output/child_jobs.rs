@@ -92,7 +92,9 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings)
     {
         return String::new();
     }
-    // Ignore errors, because an older master cannot filter by parent job (the `whole` filter).
+    // Fetch the child jobs from the history, with the filter `whole`, which selects jobs by their
+    // parent's id. Ignore errors, because a master that runs an older version does not support that
+    // filter.
     let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
     let mut ended =
         Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));

@@ -110,8 +110,8 @@ pub fn status_changes_since_last_poll(before: &Value, now: &Value) -> Vec<JobSta
     updates
 }
 
-/// The new output of each running command since the last poll. The daemon sends a bounded tail, so
-/// output can be missing between two polls.
+/// The new output of each running command since the last poll. The daemon sends only the last part
+/// of each command's output, so some is missing if a command prints a lot between two polls.
 pub fn command_output_since_last_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {

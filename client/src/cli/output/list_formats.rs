@@ -11,7 +11,8 @@ const LEADING: [&str; 10] =
 /// The leading columns for the records of subcommands such as `history`. `-o name` prints the first
 /// column.
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
-/// The widest cell for a default table. Output with a wider cell is printed as YAML.
+/// The maximum length of a table cell if the user has not chosen a format with `--output`. A result
+/// with a longer cell is printed as YAML instead.
 const CELL_CHARS_MAX: usize = 200;
 
 /// The value of `--output`.
@@ -62,9 +63,9 @@ fn csv_cell(value: &Value) -> String {
     text
 }
 
-/// Returns a cell's text and colour. On a terminal, `newer` in the `compared` column of a firmware
-/// listing becomes "update available". `newer` means that the available image is newer, but could
-/// be misread as saying that the installed version is.
+/// Returns a cell's text and colour. A firmware listing has the column `compared`, in which `newer`
+/// means that the available image is newer than the installed firmware. A terminal shows "update
+/// available" instead, because `newer` could be read the other way round.
 fn table_cell(column: &str, text: &str, screen: &OutputSettings) -> (String, TextColour) {
     if screen.terminal && column == "compared" && text == "newer" {
         return ("update available".to_owned(), TextColour::Warning);
@@ -184,8 +185,8 @@ pub fn render_records(
     format: CliOutputFormat,
     screen: &OutputSettings,
 ) -> Option<String> {
-    // If `records` is a map, its keys are the row names, so use the column order that starts with
-    // `name`.
+    // If `records` is a map, its keys become the table's `name` column. Use `LEADING` in that case,
+    // because it puts `name` first.
     let leading: &[&str] = if records.is_array() { &RECORD_LEADING } else { &LEADING };
     TabularOutput::from_output(records, leading)?.render(format, screen)
 }

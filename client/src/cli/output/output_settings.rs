@@ -189,7 +189,8 @@ impl OutputSettings {
             }));
         }
         let wrapped = column_to_wrap(&table.column_max_content_widths(), self.width);
-        // The last column holds free text and may always wrap.
+        // Prevent line wrapping in every column except `wrapped` and the last one, which holds free
+        // text.
         let columns = table.column_iter_mut().take(header.len().saturating_sub(1)).enumerate();
         for (_, column) in columns.filter(|(at, _)| Some(*at) != wrapped) {
             column.set_constraint(ColumnConstraint::ContentWidth);

@@ -83,7 +83,7 @@ impl JobProgressBar {
             self.bar.set_style(style);
         }
         if let Some(fraction) = state.fraction {
-            // `current_status` clamps the fraction to 0..=1, so the product fits.
+            // The cast to `u64` is safe, because `current_status` clamps the fraction to 0..=1.
             self.bar.set_position((fraction * STEPS as f64) as u64);
         }
         let text = format!("{job} {}", state.text);

@@ -2,8 +2,8 @@
 //! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
-//! from [`ClientConnectionSettingSources`]. The login in the file is bound to the file's addresses and CA,
-//! and is never sent to another cluster.
+//! from [`ClientConnectionSettingSources`]. The login in the file is bound to the file's addresses
+//! and CA, and is never sent to another cluster.
 
 use crate::cli::args::global_options::GlobalCliOptions;
 use crate::cli::output::cli_error::CliError;
@@ -86,9 +86,9 @@ pub struct ClusterConnectionTarget {
     pub token_file: Option<PathBuf>,
     /// Client certificate and key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Whether to withhold the saved client certificate. This is the case if the caller names a
-    /// different user than `client.yaml` does and gives no credentials, because the call would then
-    /// run as the certificate's owner.
+    /// Whether to withhold the client certificate that is saved in `client.yaml`. It is withheld if
+    /// the caller names a different user than that file does and gives no credentials. The cluster
+    /// would otherwise log the caller in as the certificate's owner instead of the named user.
     pub foreign_cert: bool,
     /// Describes the cluster that the saved login belongs to. Set only if the saved login was
     /// ignored because the call goes to a different cluster.
@@ -111,8 +111,9 @@ impl ClientConnectionSettingSources {
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
         let mut file = client_file_path(options)?
             .map_or(Ok(ClientConfigFile::default()), |path| read_client_file(&path))?;
-        // A mistyped cluster name must not fall back to the cluster that the environment variables
-        // or the local socket point to.
+        // Fail if the user selected a cluster by name but no address is saved for that name. A
+        // mistyped name would otherwise send the command to the cluster that the environment
+        // variables or the local socket point to.
         if let Some(name) = selected_cluster_name(options)
             && file.url.is_empty()
             && options.url.is_empty()
@@ -204,8 +205,9 @@ impl ClientConfigFile {
         urls
     }
 
-    /// Adds each of `urls` to `members` if it resolves to a known node. This is needed because the
-    /// cluster usually reports IP addresses, while users type host names.
+    /// Adds each of `urls` to `members` if it resolves to the IP address of a known node. The saved
+    /// login is sent only to known addresses. The cluster usually reports those as IP addresses, so
+    /// a host name that the user types would otherwise count as a different cluster.
     fn add_host_aliases(&mut self, urls: &[String]) {
         if self.describe_saved_login_cluster().is_none() || self.matches_cluster(urls) {
             return;

@@ -42,7 +42,9 @@ impl CliSession {
             let environment =
                 connection_target::ClientConnectionSettingSources::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
-            // A unix socket has no login, so the hint about the stored login does not apply.
+            // `login_cluster` enables an error hint which says that the saved login belongs to
+            // another cluster. Leave it unset for a unix socket, because calls over a socket need
+            // no login.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
             self.members = NodeAddressCacheFile::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(NodeAddressCacheFile::addresses));

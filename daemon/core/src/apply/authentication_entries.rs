@@ -24,8 +24,9 @@ impl State {
         entry: &mut ApplyContext,
         revoke: &RevokeBearerTokenProposal,
     ) -> ApplyResult {
-        // Wake the tasks that watch State, so that connections that were opened with this token
-        // close immediately instead of at the next state change.
+        // Wake the tasks that watch the replicated state, so that connections that logged in with
+        // the revoked token are closed now. They would otherwise stay open until the next state
+        // change.
         entry.wake_scheduler_and_agent();
         if self.revoked.len() < REVOKED_MAX {
             self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);

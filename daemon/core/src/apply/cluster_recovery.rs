@@ -1,11 +1,13 @@
-//! Starts a new incarnation of a cluster, from the State of the last voter (`tiebeamd recover`) or
-//! of a backup (`tiebeamd restore`).
+//! Restarts a cluster as a single node, from the replicated state of the last surviving voter
+//! (`tiebeamd recover`) or of a backup (`tiebeamd restore`).
 //!
-//! This step resembles applying an entry, but runs once and outside any log. The caller writes the
-//! resulting State into the first snapshot of a new log. Ids and revisions continue at the next
-//! multiple of [`GAP`], because lost members, or the cluster after the backup, may have issued any
-//! number of them. A job record documents the step. Its diff leads from the last revision before
-//! the gap to the first one after it, so that old revisions stay readable.
+//! The restart changes the state as a log entry would, but runs once and outside any raft log. The
+//! caller writes the resulting state into the first snapshot of a new log.
+//!
+//! Ids and revisions jump to the next multiple of [`GAP`]. The jump avoids reusing numbers that the
+//! lost members, or the cluster after the backup, may have issued. The history gets a job record
+//! for the restart. That record holds the configuration diff across the jump, so that older
+//! revisions can still be reconstructed from diffs.
 
 use super::ApplyContext;
 use crate::access_permits::Permit;
@@ -66,15 +68,15 @@ pub struct ClusterRecoveryParams {
     pub reason: String,
     /// Additional parameters to store in the history record of the recovery or restore.
     pub facts: Map<String, Value>,
-    /// The new retention floor (the oldest retained record index) and the preceding chain hash, if
-    /// older history records are lost.
+    /// Set if older history records are lost. It holds the index of the oldest remaining record,
+    /// and the hash that precedes that record in the history's hash chain.
     pub floor: Option<(u64, Hash)>,
     /// Whether to remove encrypted secrets, because their keys are not available.
     pub drop_secrets: bool,
 }
 
 impl ClusterRecoveryKind {
-    /// The name of the job that records this cause in the history.
+    /// The job name under which the recovery or restore appears in the history.
     pub fn job_name(self) -> &'static str {
         match self {
             ClusterRecoveryKind::Recovered => "cluster_recover",
@@ -101,8 +103,9 @@ impl State {
         let revision = next_id_after_gap(self.revision);
         let config = self.build_recovered_cluster_config(new, revision)?;
         let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
-        // Like the revision, the applied index jumps to the next multiple of `GAP`. An event
-        // subscriber whose cursor refers to a lost log entry then detects that it missed events.
+        // Jump the applied log index to the next multiple of `GAP`, so that the indexes of lost log
+        // entries are not reused. Event cursors contain a log index. A subscriber with a cursor
+        // from before the recovery thus detects that it missed events.
         self.applied = next_id_after_gap(self.applied) - 1;
         let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
@@ -182,9 +185,12 @@ impl State {
         Ok(config)
     }
 
-    /// Drops all saved dry-run plans, because log entries that are now lost may have applied them.
-    /// Also cancels the automatic revert of an unconfirmed change if that revert would resume a
-    /// schedule after a restore, or bring back a secret whose encryption key is missing.
+    /// Drops all saved dry-run plans. A plan may be applied only once, and a log entry that is now
+    /// lost may have applied it already.
+    ///
+    /// Also cancels unsafe automatic reverts of changes that await confirmation. A revert is unsafe
+    /// if it would resume a schedule that the restore has paused, or bring back a secret whose
+    /// encryption key is missing.
     fn drop_plans_and_unsafe_reverts(&mut self, new: &ClusterRecoveryParams) {
         self.plans.clear();
         let is_restored = new.cause == ClusterRecoveryKind::Restored;
@@ -202,8 +208,9 @@ impl State {
         entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
     }
 
-    /// Marks the commands of dropped members as lost, because a node that rejoins under the same id
-    /// has no journal of them. After a restore, the commands of all nodes are lost.
+    /// Marks the commands that jobs ran on the dropped members as lost, which means that their
+    /// results will never be reported. A node that rejoins under the same id does not know these
+    /// commands. After a restore, this applies to the commands of all nodes.
     fn mark_dropped_node_commands_lost(
         &mut self,
         entry: &mut ApplyContext,
@@ -313,10 +320,12 @@ impl State {
         let key_hash = new.key_hash.clone();
         let member = Member { raft_id, key_hash, voter: true, joining: false, since: index };
         self.members = std::iter::once((new.node, member)).collect();
-        // Drop the join tokens, because they pin a CA certificate that may have changed.
+        // Drop the tokens with which new nodes join. Each token pins the cluster's CA certificate,
+        // and that certificate may be different after a recovery or restore.
         self.join_tokens = imbl::OrdMap::new();
         if new.cause == ClusterRecoveryKind::Restored {
-            // Drop one-time secrets, because they may have been used after the backup.
+            // Drop the users' one-time secrets. A secret that was used after the backup was made is
+            // still unused in the restored state, and could otherwise be used a second time.
             let used = |(user, credential): (Arc<str>, UserPasswordCredential)| {
                 (
                     user,
@@ -334,17 +343,20 @@ impl State {
         let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
-        // Reset the former members' feature levels, clock offsets and key state. Only this node's
-        // data counts.
+        // Clear the members' reported feature levels, their clock offsets and the status of the
+        // cluster key rotation. They describe the old membership, and this node is now the only
+        // member.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::replicated_state::ClusterKeyStatus::default();
-        // Keep only this node's position in its local spool of audit events, so that the events and
-        // logins in that spool are not recorded twice.
+        // Each node queues its audit events and logins in a local file, and `told` stores how far
+        // each file has been copied into the history. Keep this node's position, so that its events
+        // are not recorded twice, and drop the others.
         let own = self.told.get(&new.node).cloned();
         self.told = own.into_iter().map(|cursor| (new.node, cursor)).collect();
-        // Keep the cluster id, because users' certificates contain it. Old members are rejected by
-        // their keys and raft ids.
+        // Increment the cluster's incarnation number but keep its id, because users' client
+        // certificates contain that id. Former members cannot reconnect despite the unchanged id,
+        // because their public keys and raft ids are no longer in the member list.
         self.cluster.incarnation += 1;
     }
 }

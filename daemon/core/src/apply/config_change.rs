@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
-/// The result of evaluating a plan's writes, before it is committed to State.
+/// The changes that a job's proposed writes would make, before they are committed to the replicated
+/// state.
 pub(crate) struct StagedStateChanges {
     pub config: ConfigTree,
     pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
@@ -47,14 +48,15 @@ impl State {
     /// Whether every configuration path that the job read is still unchanged.
     pub fn are_config_reads_current(&self, reads: &[ConfigReadSetEntry]) -> bool {
         reads.iter().all(|read| {
-            // An invalid path cannot have been read, so treat the plan as stale.
+            // A job can read only valid paths, so parsing should not fail. If it does, treat the
+            // read as outdated, which is the safe answer.
             ConfigPath::parse(&read.path)
                 .is_ok_and(|path| self.config.revision_at(&path) == read.seen)
         })
     }
 
-    /// Evaluates a plan's writes against the newest configuration, as the next revision. State is
-    /// not changed.
+    /// Applies a job's proposed writes to a copy of the newest configuration, and validates the
+    /// copy as the next revision. The replicated state is not changed.
     pub(crate) fn stage_and_validate_writes(
         &self,
         writes: &[PlannedStateWrite],
@@ -282,8 +284,9 @@ impl State {
     }
 }
 
-/// The topmost path that changes when `at` is set. Parent maps that the write creates belong to the
-/// change, because an undo would otherwise leave them behind.
+/// The topmost path that changes when `at` is set. If the write creates missing parent maps, this
+/// is the highest of them. The diff is recorded at this path, so that undoing the change also
+/// removes those maps.
 fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
     let mut top = ConfigPath::root();
     let mut node = Some(config.root());

@@ -11,8 +11,9 @@ use serde_json::Value;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
 impl State {
-    /// Applies one step of a database's failover. Returns [`ApplyResult::Stale`] if the step was
-    /// decided for another epoch, or is not allowed in the database's current state.
+    /// Applies one step of a database's failover. Returns [`ApplyResult::Stale`] if the step is not
+    /// allowed in the database's current state, or if it was decided in another epoch. The epoch is
+    /// the number of the database's latest election of a primary.
     pub(super) fn apply_database_failover_step(
         &mut self,
         entry: &mut ApplyContext,
@@ -112,9 +113,9 @@ impl State {
         }
     }
 
-    /// Puts every database on hold, so that agents leave its instances alone until the next
-    /// election. After a cluster recovery or restore, the instances' data may be newer than the
-    /// recovered failover state.
+    /// Puts every database on hold, so that no node changes its PostgreSQL instance until a new
+    /// primary is elected. This is needed after a cluster recovery or restore, because the
+    /// instances' data may be newer than the recovered failover state.
     pub(super) fn hold_databases_after_recovery(&mut self) {
         let hold = |(id, state)| (id, DatabaseFailoverState { held: true, ..state });
         self.databases = self.databases.clone().into_iter().map(hold).collect();

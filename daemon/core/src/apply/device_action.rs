@@ -1,5 +1,6 @@
-//! Applies the log entries of device actions: permit uses, expired requests, locks that a running
-//! job acquires, and each device's recent actions.
+//! Applies the log entries of actions on devices, such as a power cycle. It counts the uses of a
+//! permit, which is a temporary right to such an action. It also marks requests as expired, grants
+//! the locks that a running job asks for, and keeps a list of each device's recent actions.
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
@@ -12,8 +13,9 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 
 impl State {
-    /// Rechecks the job's rights before its first device request, and consumes one use of its
-    /// permit. The recheck is needed because draining the device may have taken days.
+    /// Checks the user's rights again just before the job sends its first request to a device. If a
+    /// permit grants the right, one of its uses is consumed. The check at submission is not enough,
+    /// because the job may have waited days for the device's workload to drain.
     pub(super) fn authorize_and_consume_permit(
         &mut self,
         sequence: u64,
@@ -77,8 +79,8 @@ impl State {
         };
         let mut acts = self.past_device_actions(&aim.device).to_vec();
         if acts.len() >= PAST_ACTS_MAX {
-            // Evict the least important device action. Actions that still put a cluster node at
-            // risk, or that count as recent restarts, are evicted last.
+            // The device's list of past actions is full, so drop the least important one. Prefer to
+            // keep actions that may still take a cluster node down, and recent restarts.
             let weight = |act: &PastDeviceAction| {
                 (act.node_at_risk_of_outage(self.clock_us), act.is_recent_restart(self.clock_us))
             };

@@ -43,8 +43,9 @@ impl State {
         let key = &mut self.shared_key;
         match step {
             ClusterKeyRotationStep::Made { number, print } => {
-                // Accept a new cluster key if a rotation is due, or if the previous new key is not
-                // in use yet. That unused key may have been lost with the node that generated it.
+                // Accept the new cluster key if a rotation is due. Also accept it if the previous
+                // rotation never activated its key, because the node that generated that key may
+                // have failed before distributing it.
                 if *number > key.number && (key.due || (key.number > 0 && !key.used)) {
                     (key.number, key.print) = (*number, print.clone());
                     (key.used, key.due) = (false, false);

@@ -1,5 +1,10 @@
-//! Adds audit data to the history from feature level [`feature_level::RECORDED`] on: the second
-//! hash chain (over record digests), event records, and each job's log indexes and access rule.
+//! Adds audit data to the history once the cluster has reached feature level
+//! [`feature_level::RECORDED`].
+//!
+//! Node and cluster events get history records of their own. Each job's record lists the raft log
+//! indexes of its entries, and the access rule that allowed the job. Each record is also added to a
+//! second hash chain, which hashes record digests instead of whole records and so stays verifiable
+//! after records are pruned.
 
 use super::ApplyContext;
 use crate::apply_effects::{ClusterEventBody, RaftApplyEffect};
@@ -11,8 +16,9 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
 impl HistoryChainEnds {
-    /// Appends the newest record's digest to the second hash chain. `previous` is the hash before
-    /// that record in the first chain. If the second chain is empty, it starts from that hash.
+    /// Appends the newest history record to the digest chain, the hash chain over record digests.
+    /// An empty digest chain starts from `previous`, which is the hash of the preceding record in
+    /// the history's main hash chain (over whole records).
     fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.proof.first == 0 {
             self.proof =
@@ -21,9 +27,10 @@ impl HistoryChainEnds {
         self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
     }
 
-    /// Truncates the second hash chain (over record digests) at a new retention floor. `before` is
-    /// the hash that precedes the floor. Without that hash the later links cannot be recomputed, so
-    /// the chain is reset and restarts with the next record.
+    /// Makes the hash chain over record digests start at the record index `floor`, because older
+    /// history records are deleted. `before` is the chain's hash just before that record. If it is
+    /// `None`, the remaining hashes cannot be recomputed, so the chain is cleared and restarts with
+    /// the next record.
     pub(super) fn truncate_digest_chain(&mut self, floor: u64, before: Option<Hash>) {
         if self.proof.first > 0 && floor > self.proof.first {
             let cut =
@@ -54,8 +61,8 @@ impl State {
         self.feature_level >= feature_level::RECORDED
     }
 
-    /// Appends the newest record's digest to the second hash chain, if the feature level supports
-    /// that chain.
+    /// Appends the newest history record to the hash chain over record digests. Does nothing below
+    /// feature level `RECORDED`, which introduces that chain.
     pub(super) fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.is_audit_trail_enabled() {
             self.chain.extend_digest_chain(previous, canonical);

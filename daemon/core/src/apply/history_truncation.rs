@@ -14,9 +14,9 @@ use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
 use tiebeam_proto::time::Time;
 
-/// The number of revisions between two full copies of the configuration in the history. A copy has
-/// at most 4 MiB, so this bounds both the space that copies take and the number of diffs to undo
-/// when reading an old revision.
+/// The number of revisions between two full copies of the configuration in the history. An old
+/// revision is reconstructed by undoing diffs from a full copy. A larger value therefore saves
+/// space (up to 4 MiB per copy), but makes old revisions slower to read.
 pub const TREE_EVERY: u64 = 1_000;
 
 fn is_full_config_copy_due(revision: u64) -> bool {
@@ -24,9 +24,9 @@ fn is_full_config_copy_due(revision: u64) -> bool {
 }
 
 impl State {
-    /// Raises the history's retention floor. The entry carries the chain hash before the new floor,
-    /// because verification must start from the same hash on all nodes, and State cannot compute
-    /// that hash.
+    /// Truncates the history by raising the index of its oldest retained record. The log entry
+    /// carries the hash that precedes this record in the hash chain. Every node needs that hash as
+    /// the starting point for verification, and cannot compute it from the replicated state.
     pub(super) fn apply_truncate_history(&mut self, cut: &TruncateHistoryProposal) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;

@@ -11,8 +11,8 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::NodesApplied;
 use tiebeam_proto::{Outcome, Stage};
 
-/// The maximum number of indeterminate jobs without locks that State tracks while it waits for
-/// their late results.
+/// The maximum number of jobs that ended as indeterminate, hold no locks, and are still tracked in
+/// case a node reports the missing command result later.
 const UNLOCKED_DOUBTS_MAX: usize = 1_000;
 
 /// The distinct nodes of these commands.
@@ -110,8 +110,9 @@ impl State {
         self.locks_held.release(&job.locks);
         let mut locks = Vec::new();
         if commands.is_empty() {
-            // An expired device request holds no lock. A later report from its node is appended to
-            // the job's record as an addendum.
+            // Keep tracking the requests to devices whose node reported no result in time, but keep
+            // no locks for them. If the node reports later, its result is appended to the job's
+            // history record.
             let expired = job
                 .record
                 .commands
@@ -177,8 +178,8 @@ impl State {
             }
             let job = self.jobs.remove(sequence).expect("an uncommitted job is live");
             job.stage.next(Move::Commit).expect("a finished job commits");
-            // Copy only the record. Modifying the job would copy the whole job, because the
-            // published State still references it.
+            // Modify a copy of the record instead of the job. Readers of the previous state still
+            // share the job, so modifying it would clone the whole job.
             let mut record = job.record.clone();
             let stamped = Arc::make_mut(&mut record);
             stamped.stages.committed = Some(committed.time);

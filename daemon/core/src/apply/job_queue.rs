@@ -56,9 +56,13 @@ impl State {
         ApplyResult::Job { id, record: None }
     }
 
-    /// Whether a scheduled job's submission is outdated, so that the master must submit it again.
-    /// That is the case if the schedule or its owner's user entry has changed since the master read
-    /// them. Without this check, a password change by the owner would make the job end as declined.
+    /// Whether the submission of a job from a cron schedule is outdated, so that the master must
+    /// submit it again. That is the case if the schedule or its owner's user entry has changed
+    /// since the master read them.
+    ///
+    /// The user entry is checked here because authorization declines a job whose user's entry has
+    /// changed, for example by a new password. A declined run is not repeated, so the schedule
+    /// would miss that run.
     fn is_scheduled_submission_stale(
         &self,
         run: &CronRunTrigger,
@@ -221,7 +225,8 @@ impl State {
         self.release_base_config(before);
     }
 
-    /// The configuration on which a running job was scheduled.
+    /// The configuration that a running job reads, which is the revision that was current when the
+    /// job was scheduled.
     pub fn base_config_of(&self, job: &crate::live_job::Job) -> &crate::ConfigTree {
         let base = self.bases.get(&job.record.scheduling.base_revision);
         base.map_or(&self.config, |(_, config)| config)

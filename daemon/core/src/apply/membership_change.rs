@@ -66,10 +66,13 @@ impl State {
         (result, entry.effects, accepted)
     }
 
-    /// Marks a removed node's commands as lost. Its open commands become indeterminate, and their
-    /// jobs keep their locks until an operator releases them. Commands that have already ended are
-    /// marked too, because their job may still end as indeterminate, and a later node with the same
-    /// id cannot report their results.
+    /// Marks the commands that jobs ran on a removed node as lost, which means that the node will
+    /// never report on them. Unfinished commands become indeterminate, and their jobs keep their
+    /// locks until an operator releases them.
+    ///
+    /// Finished commands are marked too, because their job may still end as indeterminate and wait
+    /// for a late report. A new node with the same id does not know these commands, so its reports
+    /// must be ignored.
     pub(super) fn mark_node_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =

@@ -220,8 +220,9 @@ impl State {
         record
     }
 
-    /// Removes expired token revocations, join tokens and the data for deriving secrets in job
-    /// outputs. To bound the work per log entry, it removes at most four of each.
+    /// Removes three kinds of expired data: token revocations, join tokens, and the inputs from
+    /// which a secret in a job's output can be recomputed. At most four of each kind are removed,
+    /// to bound the work per log entry.
     fn prune_expired_secrets(&mut self) {
         let clock = self.clock_us;
         let ended = self.revoked.iter().take(4).filter(|(_, end)| **end < clock);

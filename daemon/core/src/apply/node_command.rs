@@ -1,5 +1,6 @@
-//! Applies the log entries of the commands that a job runs on nodes: intent entries, results, late
-//! results and recorded values.
+//! Applies the log entries about the commands that a job runs on nodes. An intent entry is logged
+//! before a command starts. A result entry follows, possibly after the job has ended. This module
+//! also applies the entries that memoize a value for a running job.
 
 use super::ApplyContext;
 use super::job_completion::distinct_nodes_of_commands;

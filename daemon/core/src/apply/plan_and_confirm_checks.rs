@@ -77,10 +77,14 @@ impl State {
         ))
     }
 
-    /// Returns an error message if the job touches a path of a change that awaits confirmation.
-    /// `resolved` names the change that this job confirms or reverts, which is exempt. If the job's
-    /// diff is empty, the paths that it wrote are checked instead, because a later revert would
-    /// undo the values that the job requested.
+    /// Returns an error message if the job touches a path of an earlier change that awaits
+    /// confirmation. `resolved` names the change that this job confirms or reverts, which is
+    /// exempt.
+    ///
+    /// The paths come from the job's diff. If the diff is empty because the job wrote values that
+    /// were already set, the written paths are checked instead. The job would otherwise succeed,
+    /// and a revert of the earlier change would then silently undo the values that the job asked
+    /// for.
     fn describe_overlap_with_unconfirmed(
         &self,
         writes: &[PlannedStateWrite],

@@ -17,12 +17,14 @@ const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
 /// of the setting `reads_keep_count` has been archived.
 const MARKS_PER_KEEP_COUNT: u64 = 16;
 
-/// The minimum number of read-only jobs between two count-based retention checkpoints. The settings
-/// are checked only this often.
+/// The minimum number of read-only jobs between two retention checkpoints that are added because of
+/// the job count. The setting `reads_keep_count` is looked up only once per this many jobs.
 const MARK_READS_MIN: u64 = 64;
 
-/// The maximum number of retention checkpoints in State, a little over a year at one per hour. If
-/// the oldest checkpoint is dropped, its records are pruned with the next checkpoint.
+/// The maximum number of retention checkpoints, which are the record indexes up to which read-only
+/// jobs can be pruned. At one per hour, they cover a little over a year. Beyond that the oldest
+/// checkpoint is dropped, and the records before it stay until the next checkpoint is due for
+/// pruning.
 const MARKS_MAX: usize = 10_000;
 
 const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
@@ -71,8 +73,9 @@ impl State {
     pub(super) fn add_read_job_prune_checkpoint(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
-            // Add the first checkpoint immediately. That checkpoint also covers the records that an
-            // older daemon version archived without counting them in `chain.reads`.
+            // Add the first retention checkpoint without waiting for the count of read-only jobs
+            // (`chain.reads`) to rise. Older daemon versions archived such jobs without counting
+            // them, and their records can be pruned only once a checkpoint follows them.
             None => chain.index > 0 && chain.index >= chain.reads_below,
             Some((_, mark)) => {
                 let reads = chain.reads.saturating_sub(mark.reads);

@@ -160,7 +160,8 @@ impl State {
         ApplyResult::Job { id, record: Some(record) }
     }
 
-    /// Ends a job with its plan's outcome, and commits the plan's writes as a new revision.
+    /// Ends a job with the outcome that the master proposed, and commits the job's writes as a new
+    /// config revision.
     pub(super) fn end_job_and_commit_writes(
         &mut self,
         entry: &mut ApplyContext,

@@ -1,5 +1,7 @@
-//! Errors from changing the tree. Apply writes their messages into records, so the messages must
-//! never change.
+//! Errors from changing the configuration tree.
+//!
+//! The messages must never change. The state machine writes them into hashed history records, which
+//! must be identical on nodes of different versions.
 
 use crate::config_path::ConfigPath;
 use tiebeam_proto::limits::CONFIG_LIMITS;

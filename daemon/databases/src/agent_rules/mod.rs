@@ -1,8 +1,9 @@
 //! The decisions of the agent that runs one PostgreSQL instance.
 //!
-//! Every start of PostgreSQL is a start as a standby, and only an election makes a primary. The
-//! driver observes the server and calls [`PostgresAgentStateMachine::next_action`]. It must make
-//! [`PostgresAgentDurableState`] durable before it performs the action or sends the status.
+//! PostgreSQL starts as a standby, and becomes the primary only after it wins an election. This
+//! module does no I/O. Its caller (the driver) observes the server and calls
+//! [`PostgresAgentStateMachine::next_action`]. The driver must write [`PostgresAgentDurableState`]
+//! to disk before it performs the action or sends the status.
 
 pub mod observations_and_actions;
 mod primary;
@@ -21,7 +22,8 @@ pub const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The maximum age of the desired state (spec) on which the agent still acts. An older spec means
 /// that the daemon has exited or hangs.
 const SPEC_AGE_MAX_MS: u64 = 5_000;
-/// A primary that cannot acknowledge commits stops after this long without a master.
+/// A PostgreSQL primary that cannot acknowledge commits is stopped once its node has had no contact
+/// with the cluster's raft master for this long.
 const FENCE_AFTER_MS: u64 = 10_000;
 /// In `db_stop`, a standby waits this long for its primary to stop first.
 const PRIMARY_STOP_WAIT_MS: u64 = 10_000;
@@ -40,8 +42,9 @@ pub struct PostgresAgentDurableState {
     /// The database's `DatabaseFailoverState::base` at the time when this data directory was
     /// filled. If the two differ, the database's data has been replaced and this copy is obsolete.
     pub base: u64,
-    /// The raft id that this node had while it kept the data up to date. The data is trusted only
-    /// while the node still has that id. 0 if the data was found to be stale.
+    /// The node's raft id at the time when this data directory was last known to be up to date, or
+    /// 0 if the data was found to be stale. A node gets a new raft id when it rejoins the cluster.
+    /// If the ids differ, the data may therefore be outdated and is not trusted.
     pub raft_id: u64,
     /// The highest epoch seen.
     pub epoch: u32,
@@ -54,12 +57,14 @@ pub struct PostgresAgentDurableState {
     /// Whether the server has been promoted since its last start.
     pub is_promoted: bool,
     pub was_stopped_by_job: bool,
-    /// The epoch from whose primary the data was last rewound or copied.
+    /// The election epoch in which this data directory was last synchronized from the primary, by
+    /// `pg_rewind` or a base backup.
     pub copied_in_epoch: u32,
     /// Whether a rewind or the replacement of the data directory began and did not end.
     pub is_incomplete: bool,
     pub has_superuser_password: bool,
-    /// The sequence number of the last restart request that the server has obeyed by stopping.
+    /// Restart requests are numbered. This is the number of the last one for which the agent has
+    /// stopped the server.
     pub restart: u64,
 }
 
@@ -134,7 +139,8 @@ impl PostgresAgentStateMachine {
         }
         let is_spec_fresh = seen.now_ms - seen.spec_received_ms < SPEC_AGE_MAX_MS;
         self.update_timers(spec, seen, is_spec_fresh);
-        // A new configuration may have removed the cause of the failures.
+        // If the database's configuration has changed, reset the failure count and retry at once.
+        // The change may have fixed whatever made the server fail.
         if std::mem::replace(&mut self.revision, spec.revision) != spec.revision {
             self.failures = 0;
             self.retry_at_ms = 0;
@@ -249,8 +255,9 @@ impl PostgresAgentStateMachine {
             return self.stop(spec, seen);
         }
         self.stop_requested_ms = None;
-        // PostgreSQL pauses replay if the primary has raised a limit such as `max_connections`.
-        // Stop the standby, because its next start reads the higher limits from the control file.
+        // PostgreSQL pauses WAL replay on a standby if a limit such as `max_connections` is higher
+        // on the primary. Stop the standby so that the agent restarts it. That start uses the
+        // primary's higher limits, which are recorded in the standby's control file.
         if seen.last_poll_result().is_some_and(|poll| poll.is_replay_paused)
             && !self.may_have_been_promoted(seen)
         {
@@ -288,7 +295,8 @@ impl PostgresAgentStateMachine {
     }
 
     /// Whether the server must stop now for a requested restart. This is false during an election.
-    /// It is also false for a deposed primary, which is stopped in immediate mode instead.
+    /// It is also false for a former primary that has lost its role, because the agent stops such a
+    /// server in PostgreSQL's immediate mode instead.
     fn is_restart_due(&self, spec: &PostgresInstanceSpec, seen: &PostgresAgentObservation) -> bool {
         let Some(primary) = spec.failover.primary else { return false };
         self.metadata.restart != spec.failover.restart_count(spec.node)
@@ -301,8 +309,9 @@ impl PostgresAgentStateMachine {
         let metadata = &mut self.metadata;
         let is_last = state.last == spec.node;
         if is_last && metadata.reported == (state.won_epoch, spec.raft_id) {
-            // This instance won the election with its current data, so that data belongs to the
-            // database's current generation (`base`).
+            // This instance won the election, so its data directory defines the database's current
+            // contents. Record the database's current generation number (`base`) for it, so that
+            // the directory is not taken for an obsolete copy.
             if metadata.base != state.base {
                 metadata.base = state.base;
                 metadata.epoch = state.won_epoch;
@@ -311,8 +320,9 @@ impl PostgresAgentStateMachine {
                 metadata.raft_id = spec.raft_id;
             }
         } else if is_last && metadata.reported.0 < state.won_epoch {
-            // This data directory is older than the one with which the node won the election. Mark
-            // the data as stale.
+            // This node won the last election, but its data directory has no record of taking part
+            // in that election. The directory must therefore have been replaced by an older copy.
+            // Mark the data as stale.
             metadata.raft_id = 0;
         }
         if metadata.base == state.base {
@@ -347,7 +357,8 @@ impl PostgresAgentStateMachine {
         if spec.stop_immediately {
             return Some(PostgresAgentAction::StopImmediately);
         }
-        // The primary stops first, so that the standbys get its shutdown checkpoint.
+        // A standby that still streams waits a while for its primary to stop first, so that it
+        // receives the primary's shutdown checkpoint.
         let waited_ms = seen.now_ms - *self.stop_requested_ms.get_or_insert(seen.now_ms);
         let is_streaming = seen.last_poll_result().is_some_and(|poll| poll.is_streaming);
         (spec.is_spare || !is_streaming || waited_ms >= PRIMARY_STOP_WAIT_MS)
@@ -381,7 +392,9 @@ impl PostgresAgentStateMachine {
     pub fn record_resync_finished(&mut self, spec: &PostgresInstanceSpec) {
         self.metadata = PostgresAgentDurableState {
             base: spec.failover.base,
-            // A rewind that finds no divergence copies nothing, so stale data stays stale.
+            // The data counts as up to date only while this field equals the node's current raft
+            // id. Set it only after a rebuild from a base backup. `pg_rewind` copies nothing if it
+            // finds no divergence, so stale data may still be stale after a rewind.
             raft_id: if self.in_epoch.needs_rebuild { spec.raft_id } else { self.metadata.raft_id },
             epoch: spec.failover.epoch,
             copied_in_epoch: spec.failover.epoch,

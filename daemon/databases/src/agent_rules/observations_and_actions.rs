@@ -154,13 +154,15 @@ pub enum PostgresAgentAction {
     StopWalReceiver,
     /// Stops the server, and removes the files of timelines above this one.
     RemoveTimelinesAbove(u32),
-    /// Ends recovery on timeline `from`, so that the new timeline is `epoch`.
+    /// Promotes the server, which is on timeline `from`. Its new timeline gets the number of the
+    /// election, `epoch`.
     Promote {
         from: u32,
         epoch: u32,
     },
     /// Restarts a just promoted server cleanly, to lower limits such as `max_connections` to their
-    /// configured values. This is the only action that starts PostgreSQL as a primary.
+    /// configured values. As a standby, the server had to keep limits at least as high as its
+    /// former primary's. This is the only action that starts PostgreSQL as a primary.
     RestartWithLowerLimits,
     SetSuperuserPassword,
     /// Starts a checkpoint in the background.
@@ -176,11 +178,12 @@ pub enum PostgresAgentAction {
 /// The fate of the old data directory in a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OldDataDirectoryPolicy {
-    /// Keeps the old data in a separate directory. That data belongs to an abandoned generation,
-    /// and may hold the only copy of some commits.
+    /// Keeps the old data in a separate directory. That data dates from before a reset or a forced
+    /// failover of the database, and may hold the only copy of some commits.
     SetAside,
     RemoveAfterCopy,
-    /// Removes the old data before the copy if disk space is short. This is safe, because no
-    /// election needs that data.
+    /// Removes the old data before the base backup is taken, if disk space is short. The agent
+    /// chooses this only if the instance is not among the standbys that an election relies on to
+    /// have every acknowledged commit.
     RemoveIfNoRoom,
 }

@@ -29,15 +29,18 @@ impl PostgresAgentStateMachine {
             if !was_promoted || !self.metadata.is_promoted {
                 return Some(PostgresAgentAction::StopImmediately);
             }
-            // A server that has run as the primary all along has the newest data, even if its node
-            // has joined the cluster again.
+            // Mark the data as up to date by storing the node's current raft id. A node gets a new
+            // id when it rejoins the cluster, which normally makes its data suspect. This server
+            // has run as the primary without interruption, though, so its data is the newest.
             self.metadata.raft_id = spec.raft_id;
             let poll = seen.last_poll_result()?;
             if poll.in_recovery {
                 return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
             }
-            // Limits such as `max_connections` can be lowered only by a restart as the primary.
-            // Restart now, while the server is still read-only and serves no clients.
+            // As a standby, this server had to keep limits such as `max_connections` at least as
+            // high as its former primary's. Lowering them to the configured values needs a restart
+            // as the primary. Restart now, while the server is still read-only and serves no
+            // clients.
             let is_unconfigured = seen.settings == PostgresReplicationSettings::default();
             if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
                 return Some(PostgresAgentAction::RestartWithLowerLimits);
@@ -47,9 +50,9 @@ impl PostgresAgentStateMachine {
         let has_won = self.metadata.reported == (epoch, spec.raft_id)
             && self.is_data_trusted(spec)
             && self.has_data(seen);
-        // Promote a server at most once per election epoch. After a restart, it may lack WAL that
-        // it has already sent to standbys. It would then write different WAL at the same positions
-        // of the same timeline.
+        // Promote a server at most once per election epoch. A primary that has restarted may have
+        // lost WAL that it had already sent to standbys. The epoch is also the timeline number, so
+        // a second promotion would write different WAL at the same positions of the same timeline.
         self.in_epoch.is_deposed |= was_promoted || !has_won;
         if self.in_epoch.is_deposed || seen.has_disk_failed {
             return None;
@@ -132,8 +135,10 @@ impl PostgresAgentStateMachine {
         if others.iter().any(|standby| standby.is_synchronous) {
             return false;
         }
-        // Take the WAL position that the standbys must flush from the next poll. Within one poll,
-        // the position and the standby list are not read at the same instant.
+        // The new list of synchronous standbys has just been seen in force. Wait for the next poll
+        // to choose the WAL position that they must flush. This poll may have read its position
+        // before the list took effect, and so could miss commits that did not wait for these
+        // standbys.
         if self.in_epoch.effective_generation != Some(state.generation) {
             self.in_epoch.effective_generation = Some(state.generation);
             self.in_epoch.confirm_lsn = None;

@@ -128,9 +128,10 @@ impl PostgresAgentStateMachine {
                 return self.copy_from_primary(spec, seen);
             }
         }
-        // A diverged standby reports its old WAL position as flushed, which could acknowledge
-        // commits that it lacks. The standby therefore uses its synchronous `application_name` only
-        // once its replay has reached the primary's timeline.
+        // A standby whose WAL has diverged from the primary's still reports its own position as
+        // flushed. The primary could then acknowledge commits that the standby lacks. So the
+        // standby connects with an `application_name` from `synchronous_standby_names` only once
+        // its replay has reached the primary's timeline.
         let position = seen.last_poll_result()?.position;
         let is_on_timeline = position.timeline == state.epoch;
         if is_on_timeline && !self.is_data_trusted(spec) {
@@ -177,7 +178,9 @@ impl PostgresAgentStateMachine {
         let progress = match &seen.server {
             _ if self.is_streaming_steadily(seen) => return false,
             PostgresServerState::Available(poll) => poll.position.lsn,
-            // A server that crashes in a loop makes no progress, whatever it replays in between.
+            // If the server does not accept connections, count its WAL replay as progress only if
+            // it has had no recent crash or failure. A server in a crash loop replays WAL after
+            // each start, and must still count as stalled.
             PostgresServerState::Unavailable { progress } if self.failures == 0 => *progress,
             _ => 0,
         };
@@ -215,12 +218,13 @@ impl PostgresAgentStateMachine {
         seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
-        // An instance that needs `pg_rewind` keeps running until the primary is ready. If that
-        // primary fails first, the instance can report its WAL position for the next election at
-        // once.
+        // An instance that needs `pg_rewind` keeps running until the primary is ready. Only a
+        // running server can report its WAL position. If the primary fails in the meantime, this
+        // instance can thus take part in the next election at once.
         let is_primary_ready = self.recent_primary_readiness(spec, seen).is_some();
-        // Stop the server before a rebuild. Otherwise it could acknowledge a commit that the new
-        // base backup lacks.
+        // Stop the server before its data is replaced by a new base backup (a rebuild). A running
+        // standby could acknowledge a commit that is newer than the backup, and would lose that
+        // commit in the replacement.
         if !seen.is_stopped() && (is_primary_ready || self.in_epoch.needs_rebuild) {
             return Some(PostgresAgentAction::StopFast);
         }

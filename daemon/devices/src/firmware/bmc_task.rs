@@ -6,8 +6,8 @@ use crate::device_selector::json_array_strings;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The Redfish states of an unfinished task. Only in these states can a message change the phase to
-/// [`BmcTaskPhase::Staged`].
+/// The Redfish states of an unfinished task. In these states only, a task message that asks for a
+/// restart marks the image as waiting for that restart ([`BmcTaskPhase::Staged`]).
 const OPEN_STATES: [&str; 11] = [
     "New",
     "Starting",
@@ -40,8 +40,9 @@ pub struct BmcTask {
     /// machine's standby power.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_ac_cycle: bool,
-    /// Whether this task represents the status of the BMC's update service. That status does not
-    /// distinguish one update from the next.
+    /// Whether this task was built from the overall status of the BMC's update service, rather than
+    /// from a Redfish task. That status has no task id, so it may be left over from an earlier
+    /// update.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_service_state: bool,
 }
@@ -72,7 +73,8 @@ fn last_message(resource: &Value) -> &Value {
 fn is_restart_required(message: &Value) -> bool {
     let words = format!("{} {}", message["MessageId"], message["Message"]).to_lowercase();
     let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
-    // Exclude negations. "Wait, and do not restart" would otherwise match the keywords.
+    // Exclude negated messages. A message such as "Wait, and do not restart" would otherwise be
+    // read as a request for a restart.
     has(&["awaittoactivate", "awaittoupdate", "successfully scheduled"])
         || has(&["restart", "reboot", "reset"])
             && has(&["pending", "required", "awaiting", "waiting for", "next "])

@@ -144,8 +144,9 @@ impl FirmwareMatchPatterns {
             && !matches_any_text(theirs, own)
     }
 
-    /// Whether two images share a software id but list different machine models. Both images must
-    /// then be kept, because Dell's iDRAC uses one software id across models.
+    /// Whether two images share a software id but list different machine models. Such images are
+    /// not duplicates, because Dell uses the same software id for the firmware of different machine
+    /// models.
     pub fn shares_id_across_models(&self, other: &FirmwareMatchPatterns) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.has_disjoint_models(other)
     }

@@ -7,7 +7,8 @@ use super::image_store_protocol::FirmwareTransferCompleteness;
 use super::version_ordering::means_no_firmware_installed;
 use serde::{Deserialize, Serialize};
 
-/// The number of BMC polls that must report the same firmware version.
+/// The number of BMC polls for which a result, such as a firmware version, must stay the same
+/// before a job relies on it.
 pub const AGREEING_POLLS: u32 = 3;
 /// The number of polls that may still show the old version. BMCs refresh their inventory with a
 /// delay after a restart.
@@ -23,7 +24,7 @@ pub const UNRESPONSIVE_POLLS: u32 = 60;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FirmwareWriteOutcome {
-    /// The BMC finished all the work that precedes a restart.
+    /// The BMC has written or staged the image. A restart may still be needed to activate it.
     Yes,
     /// The BMC rejected the request permanently.
     Refused(String),
@@ -45,8 +46,9 @@ pub enum FirmwareTransferRetryDecision {
 }
 
 impl FirmwareWriteOutcome {
-    /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
-    /// serving node did not respond.
+    /// Decides whether to retry, give up or keep polling after an attempt to transfer a firmware
+    /// image, such that the BMC never writes the image twice. `transfer` says how much of the file
+    /// a node sent to the BMC, and is `None` if that node did not respond.
     pub fn next_step(
         &self,
         transfer: Option<FirmwareTransferCompleteness>,
@@ -67,8 +69,8 @@ impl FirmwareWriteOutcome {
 }
 
 /// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
-/// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
-/// whose BMC has the file.
+/// be taken back once sent, so only a clear refusal counts as not stored. A 5xx status is not such
+/// a refusal, because it may come from a proxy that has already passed the file on to the BMC.
 pub fn upload_completeness_from_status(status: Option<u16>) -> FirmwareTransferCompleteness {
     if matches!(status, Some(300..500)) {
         FirmwareTransferCompleteness::Nothing

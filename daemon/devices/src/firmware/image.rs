@@ -43,7 +43,8 @@ pub struct FirmwareImageMetadata {
     pub wait_s: u16,
 }
 
-/// The image fields that are accepted only from the feature level that supports vendor catalogs.
+/// JSON pointers to the image fields that nodes of older versions cannot read. These fields are
+/// refused until the cluster's feature level shows that every node supports vendor catalogs.
 pub const CATALOG_FIELDS: [&str; 9] = [
     "/bmc_keeps_previous",
     "/catalog",
@@ -222,9 +223,9 @@ impl FirmwareImageMetadata {
     /// Whether both images are the same release for the same components, even if their files
     /// differ.
     pub fn is_same_release(&self, other: &FirmwareImageMetadata) -> bool {
-        // Different builds often share a dotted version number. Images with different version
-        // strings are therefore the same release only if their version sort keys are equal and at
-        // least one image has an explicit `order`.
+        // Different builds often share a dotted version number, so equal numbers do not prove that
+        // two images are the same release. If the version strings differ, equal sort keys count
+        // only if at least one image sets its key explicitly in the field `order`.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
                 && self.version_key() == other.version_key();

@@ -204,7 +204,8 @@ impl<'a> FirmwareImageSelector<'a> {
         }
     }
 
-    /// A note for the operator if the BMC holds the only copy of the version to roll back to.
+    /// A note for the operator if no stored image has the running version, but the BMC keeps that
+    /// version after the update. The BMC's copy is then the only way to roll back.
     pub fn bmc_only_rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
         let is_only_way = image.bmc_keeps_previous && self.image_of_running_version().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))

@@ -104,7 +104,7 @@ impl FirmwareTransferAttemptId {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RemoteVolumeConfig {
-    /// The volume's id in ConfD.
+    /// The volume's numeric id, as used by the legacy ConfD API.
     pub id: u32,
     /// `file` or `s3`.
     #[serde(rename = "type")]
@@ -127,7 +127,7 @@ pub struct FirmwareImportRequest {
     pub from: String,
     /// The volume of type s3 that has the files.
     pub bucket: Option<RemoteVolumeConfig>,
-    /// The credential for the S3 volume in `bucket`.
+    /// The access key with which the S3 bucket is read.
     pub logins: DeviceCredentials,
     /// The image's name and fields, if `from` is a single file without metadata.
     pub bare: Option<(String, Value)>,

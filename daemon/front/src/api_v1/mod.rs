@@ -31,7 +31,8 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// The prefix of all routes.
 pub const PREFIX: &str = "/api/v1";
-/// The prefix under which existing scripts request reboots.
+/// The prefix of `/api/v2/reboot`, the only route outside `/api/v1`. It exists for compatibility
+/// with scripts that reboot devices through that URL.
 const V2_PREFIX: &str = "/api/v2";
 
 /// An error response: its HTTP status and the error.
@@ -46,8 +47,8 @@ impl From<RpcError> for ApiHttpError {
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
             ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-            // The device jobs are unknown until an upgrade has reached every node, so `UnknownJob`
-            // is a temporary error here.
+            // During a rolling upgrade, the jobs behind these routes do not exist until every node
+            // has the new version. `UnknownJob` is therefore a temporary error here.
             ErrorCode::NoMaster
             | ErrorCode::TooBusy
             | ErrorCode::OutcomeUnknown
@@ -64,8 +65,8 @@ pub fn is_api_path(path: &str) -> bool {
         || path.strip_prefix(V2_PREFIX) == Some("/reboot")
 }
 
-/// The value of the `Allow` header for a path. An unknown path allows all methods, so that every
-/// method gets a 404.
+/// The value of the `Allow` header for a path. An unknown path allows all methods, so that a
+/// request for it passes the method check and gets 404 rather than 405.
 pub fn allowed_methods(path: &str) -> &'static str {
     ApiV1Route::find(path)
         .map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.allowed_methods())

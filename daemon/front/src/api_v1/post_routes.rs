@@ -51,8 +51,9 @@ pub(super) async fn start_job_from_post(
             .dispatch_rpc_call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
     let id = match (start(call).await, job_call_for_hold_task(device, task, reason.as_deref())) {
-        // Fall back to the built-in task `loan` or `return` only if no site-defined program has the
-        // task's name.
+        // The task named in the request was first tried as a program that the administrator
+        // configured for devices. If there is no such program and the task is `loan` or `return`,
+        // run the built-in job that reserves or releases the device.
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
         {
@@ -103,8 +104,9 @@ fn job_call_for_hold_task(device: &str, task: &str, reason: Option<&str>) -> Opt
     }
 }
 
-/// The job call that an advice rule currently recommends for a device. The rule is evaluated again,
-/// because the HTML page that offered the action may be hours old.
+/// The job call that an advice rule recommends for a device now. An advice rule maps a device's
+/// status to a suggested action. The rule is evaluated again, because the HTML page that offered
+/// the action may be hours old.
 async fn job_call_from_advice_rule(
     context: &RpcDispatchContext,
     device: &str,

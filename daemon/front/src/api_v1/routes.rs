@@ -21,8 +21,8 @@ pub enum ApiRouteAction {
     /// Runs the job `device_status` with these devices and checks, in addition to those in the
     /// query string. `{}` is replaced by the rest of the request path.
     Status { devices: &'static str, checks: &'static str },
-    /// Runs the job `device_status` for the check that the path names or, if there is no such
-    /// check, for the device of that name.
+    /// Runs the job `device_status`. The end of the URL path is taken as the name of a device
+    /// health check or, if there is no such check, as the name of a device.
     CheckOrDevice,
     /// Lists the device groups with the job `device_list`.
     Groups,

@@ -23,8 +23,9 @@ use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
 use zeroize::Zeroizing;
 
 const KEY_HEADER: &str = "tiebeam-key";
-/// The minimum length of the key that the console page sends with its session token. The token
-/// contains a hash of the key, from which a shorter key could be found by brute force.
+/// The minimum length of the secret key that the web console sends in a header, in addition to its
+/// session cookie. The cookie contains a hash of the key, so a short key could be brute-forced from
+/// a stolen cookie.
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]

@@ -1,7 +1,7 @@
-//! `/console/`: serves the browser pages, their login and their API calls.
+//! `/console/`: serves the web console's pages, their login and their API calls.
 //!
-//! The files in `static_files` are public. Every other request needs a login session, or a code
-//! that `console_code` issued.
+//! The files in `static_files` are public. Every other request needs a login session, or an access
+//! code that a logged-in user obtained from the RPC method `console_code`.
 
 mod login_session;
 mod static_files;
@@ -20,7 +20,8 @@ use hyper::body::Incoming;
 /// The console's RPC endpoint. A follower forwards these calls, and never redirects them.
 pub const RPC: &str = "/console/rpc";
 const ROOT: &str = "/console/";
-/// The redirect to the console is relative, so that it keeps the path prefix of a reverse proxy.
+/// The target of the redirect from `/` to the web console. The URL is relative, so that it keeps
+/// the path prefix of a reverse proxy.
 pub(crate) const ROOT_FROM_TOP: &str = "console/";
 const SESSION: &str = "/console/session";
 const SAVE: &str = "/console/save/";

@@ -25,7 +25,8 @@ pub(super) struct ManagedFileInstaller<'a> {
     request: &'a TemplateRolloutSubprocessInput,
     folder: LockedTemplateInstallRecordDir,
     record: TemplateInstallRecord,
-    /// Whether the service may have read files that this installation wrote.
+    /// Whether the service that uses the template's files may have loaded their new versions. If
+    /// so, restoring the old files must also run the template's `reload` command.
     has_reloaded: bool,
 }
 
@@ -239,8 +240,9 @@ impl<'a> ManagedFileInstaller<'a> {
         self.record.is_reload_due = false;
         self.save_record()?;
         crash_point("render.finished");
-        // Report a change whenever the undo record belongs to this job. An earlier run for the same
-        // job may have installed the files and been killed before it could report.
+        // Report a change if this job installed the files, even if the current process wrote
+        // nothing. An earlier process for the same job may have installed them and been killed
+        // before it could report that.
         report.is_changed = self.was_installed_by_current_job();
         Ok(report)
     }

@@ -51,7 +51,8 @@ pub struct TemplateRolloutSubprocessInput {
     pub verify: Option<TemplateHookCommand>,
     pub peers: PostInstallVoterReachabilityCheck,
     pub record_folder: PathBuf,
-    /// The folder for copies of the files that `force` overwrites.
+    /// The folder for backups of files that were created or edited outside of the template. A
+    /// rollout overwrites such files only if `force` is set.
     pub replaced_folder: PathBuf,
     pub result_path: PathBuf,
 }

@@ -1,5 +1,6 @@
-//! `level_probe`: a placeholder for a job of a later version. It exists only in builds that test
-//! upgrades.
+//! `level_probe`: a dummy job that stands for a job added in a later release. Upgrade tests use it
+//! to check that a new job becomes available only after the cluster was upgraded. It exists only in
+//! builds for those tests.
 
 use crate::Job;
 use serde_json::json;

@@ -37,7 +37,8 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
     // After a leadership transfer, the job function runs again on the new master. The job is done
     // if the current master is one of the requested nodes.
     let (master, _) = run.cluster().master_and_term();
-    // A job's id begins with the node that was the master at its submission.
+    // Find the node that was the master when this job was submitted. That node's id is the first
+    // part of the job's id.
     let was = parse_job_id(&run.job_id()).map_or(master, |(node, _)| node);
     let wanted = master_candidates(&run)?;
     let done = match wanted.as_slice() {

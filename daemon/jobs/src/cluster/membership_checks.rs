@@ -24,8 +24,7 @@ pub(crate) const LEARNERS_MAX: usize = 64;
 /// A joining node becomes a voter by default while the cluster has fewer voters than this. After
 /// that it becomes a voter only if that role is requested.
 pub(crate) const DEFAULT_VOTERS: usize = 3;
-/// The largest node id. A raft id has 48 bits for the node id, but the name in a node's certificate
-/// has less room.
+/// The largest node id. `tiebeamd init` and `tiebeamd join` enforce the same limit on `--node-id`.
 pub(crate) const NODE_ID_MAX: i64 = 0xffff;
 /// The number of polls while waiting for nodes to come online. Together the polls last longer than
 /// an election timeout.

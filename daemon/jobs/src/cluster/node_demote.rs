@@ -35,7 +35,8 @@ async fn node_demote(run: Run) -> Result<Value, JobError> {
     if !member_role.voter {
         let role = State::node_path(node).child("role");
         if run.get_config(&role) == Some(json!("voter")) {
-            // The node is still catching up. Setting its role to learner cancels its pending
+            // The node is configured as a voter, but raft keeps it as a learner until it has caught
+            // up with the log. Setting the configured role to learner cancels that pending
             // promotion.
             run.set_config(&role, json!("learner"))?;
             return Ok(json!({"nid": node, "voters": state.voters().count()}));

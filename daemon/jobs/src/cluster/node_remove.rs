@@ -18,7 +18,8 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::Outcome;
 
-/// The memoization key for the order of removal.
+/// The key under which the job stores the order of the node removals in the raft log, so that a new
+/// master continues in the same order.
 const ORDER_KEY: &str = "order";
 /// Seconds that one removal may take.
 const CHILD_DEADLINE_S: u64 = 60;

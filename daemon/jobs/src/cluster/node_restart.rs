@@ -1,7 +1,8 @@
 //! `node_restart`: restarts the daemon on members, one by one.
 //!
-//! A restart request names the daemon instance that is to exit, so a repeated request cannot stop
-//! the new instance.
+//! Each daemon process has its own id, and a restart request carries the id of the process that is
+//! to exit. A request that is repeated, for example by a new master, therefore cannot stop the
+//! restarted daemon.
 
 use super::membership_checks;
 use crate::database_switchover::NodeDatabaseEvacuation;
@@ -105,10 +106,13 @@ async fn daemons_in_restart_order(run: &Run) -> Result<Vec<(u32, String)>, JobEr
     Ok(runs)
 }
 
-/// The databases whose primaries must leave `node` before its daemon restarts, or `None` with
-/// `switchover: false`. PostgreSQL keeps running without the daemon. However, load balancers cannot
-/// find the primary until the daemon is back, and losing a standby in that time would block
-/// commits.
+/// Returns the helper that switches database primaries to other nodes before the daemon on `node`
+/// restarts, or `None` if the job was called with `switchover: false`.
+///
+/// PostgreSQL keeps running without the daemon, but a primary depends on it in two ways. Load
+/// balancers find the primary by asking the daemon. Also, only the daemon updates the primary's
+/// list of synchronous standbys, so commits would block if those standbys failed while the daemon
+/// is down.
 fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
     let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };
@@ -143,8 +147,8 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
     let term = run.raft_term();
     let began_us = run
         .memoize_across_reruns(&format!("began {node}"), async {
-            // Move database primaries off the node before reading the start time, so that the
-            // switchover does not count against `timeout_s`.
+            // Move database primaries off the node first. The `timeout_s` for the restart counts
+            // from the time that is read below, and must not include the switchover.
             if let Some(databases) = database_evacuation_for_restart(run, node) {
                 databases.switch_over_primaries(next).await?;
             }

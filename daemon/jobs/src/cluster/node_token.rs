@@ -102,8 +102,9 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     Ok(json!({"id": id, "token": withheld, "join": withheld, "expires": expires}))
 }
 
-/// Derives the token's id from the job's nonce. The id stays the same when the job is planned
-/// again, and differs between jobs.
+/// Derives the join token's id from the job's nonce, a value that is fixed for each job. A random
+/// id would change if the job function ran again, for example on a new master. The derived id stays
+/// the same, and still differs between jobs.
 fn derive_token_id(run: &Run) -> String {
     let hash = run.secrets().derive("join id", "").hash;
     hash.get(..ID_DIGITS).unwrap_or(&hash).to_owned()

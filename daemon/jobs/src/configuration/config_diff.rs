@@ -37,9 +37,10 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     Ok(json!(Vec::from_iter(paths.iter().flat_map(|at| tree_diff::changes_within(&changes, at)))))
 }
 
-/// Replaces each secret in the tree with a leaf that holds only the secret's commitment (hash).
-/// This makes the current configuration, whose secrets are encrypted, comparable with a
-/// configuration from the history, whose secrets are commitment maps.
+/// Replaces each secret in the tree with a leaf that holds only the secret's hash, so that two
+/// revisions can be compared. The current configuration stores a secret encrypted, while a
+/// configuration from the history stores it as `{"secret": "sha256:…"}`. An unchanged secret would
+/// otherwise appear as a difference.
 fn normalize_secrets(from: &ConfigTree) -> Result<ConfigTree, JobError> {
     Ok(ConfigTree::new().set(
         &ConfigPath::root(),

@@ -47,8 +47,9 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(config_rollback(run)),
 };
 
-/// Locks only the sections that are rolled back. A lock on the whole configuration would wait for
-/// every running service restart, and meanwhile block all other changes.
+/// Locks only the config sections that are rolled back. A lock on the whole configuration would
+/// have to wait for every running job that holds a lock, such as a slow service restart. All other
+/// changes would be blocked during that wait.
 fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
         "" => config_sections::sections_allowing_rollback()

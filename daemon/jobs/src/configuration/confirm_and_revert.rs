@@ -12,8 +12,9 @@ use tiebeam_core::unconfirmed_changes::{
 };
 use tiebeam_core::{ConfigPath, feature_level};
 
-/// The declaration that `config_confirm` and `config_revert` share. Every user may call them,
-/// because the unconfirmed change may have removed the rights of the user who made it.
+/// The declaration that `config_confirm` and `config_revert` share. Neither job requires a group
+/// membership, because the unconfirmed change may have removed its own author's rights. The job
+/// functions instead check that the caller is that author or an administrator.
 const DECLARATION: JobDeclaration = JobDeclaration {
     group: "configuration",
     params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],

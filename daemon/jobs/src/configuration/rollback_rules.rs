@@ -3,7 +3,7 @@
 //!
 //! These pure functions compute the restored value from the old value (`then`) and the current one
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
-//! `then` has commitments in place of secrets, while `now` has the sealed secrets.
+//! `then` holds only a hash of each secret, while `now` holds the encrypted secrets.
 
 use crate::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};

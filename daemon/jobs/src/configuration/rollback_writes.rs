@@ -1,7 +1,8 @@
 //! Writes the values that `config_rollback` and `config_undo` restore, section by section.
 //!
-//! [`crate::configuration::rollback_rules`] chooses the values to restore. This module writes them
-//! to the draft, one value per subtree, and only if they differ from the current ones.
+//! [`crate::configuration::rollback_rules`] chooses the values to restore. This module adds them to
+//! the job's pending config changes. It writes each restored subtree as a single value, and only if
+//! that value differs from the current one.
 
 use crate::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::configuration::config_schema_set::plaintext_secret_paths;
@@ -41,8 +42,9 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     let before = config_validation::overlapping_schemas(&run.state().config, &ConfigPath::root());
     for (covered, schema) in config_validation::overlapping_schemas(&config, &ConfigPath::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
-            // Add the schema's path to the job's read set, because another job could meanwhile
-            // store a plaintext value that the restored schema marks as secret.
+            // Add the config path that this restored schema covers to the job's read set, so that a
+            // concurrent write there causes a conflict. Otherwise another job could store a
+            // plaintext value there that the schema marks as secret.
             run.last_change_revision(&covered);
         }
         if let Some(place) = plaintext_secret_paths(&config, &covered, &schema).first() {

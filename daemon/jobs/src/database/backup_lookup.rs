@@ -105,8 +105,9 @@ pub(super) fn parse_command_output<T: DeserializeOwned>(
         .map_err(|error| JobError::Failed(format!("the command's result cannot be read: {error}")))
 }
 
-/// Finds the backup with this id. The volume number in the id is only a preference, because another
-/// cluster may know the same volume under another number.
+/// Finds the backup with this id, which contains a remote volume's id and the backup's path. Only
+/// the path must match, because the backup's id may come from another cluster that numbers its
+/// volumes differently. The volume's id decides only if several volumes have that path.
 pub(super) fn find_backup<'a>(
     volumes: &'a [RemoteVolumeBackups],
     id: &str,

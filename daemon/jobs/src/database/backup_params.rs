@@ -1,4 +1,5 @@
-//! The parameters that the jobs on backups share: the remote volume, the level and the expiry.
+//! The parameters that the backup jobs share: the remote volume that stores a backup, the backup
+//! level (0 for a full backup, higher for a partial one) and the expiry.
 
 use super::database_lookup::{self, database_name};
 use crate::backup_store_lookup::{can_hold_backups, find_remote_volume};

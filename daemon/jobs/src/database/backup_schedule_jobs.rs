@@ -172,8 +172,9 @@ fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value
     if given.contains_key(VOLUME_NAME.name) || given.contains_key(VOLUME_ID.name) {
         params.insert(VOLUME_NAME.name.to_owned(), json!(resolve_backup_volume(&state, given)?.0));
     }
-    // Require all schedules of a database to use one volume. Each backup to a different volume
-    // would start a new WAL archive, and so force a full backup.
+    // Require all backup schedules of a database to use the same remote volume. A database archives
+    // its WAL to one volume at a time. Each switch to another volume starts a new WAL archive
+    // there, which must begin with a full backup.
     for (other, schedule) in backup_schedules(&state, &database) {
         let volume = schedule.params_without_secrets().remove(VOLUME_NAME.name);
         if other != backup_name(given) && volume.as_ref() != params.get(VOLUME_NAME.name) {

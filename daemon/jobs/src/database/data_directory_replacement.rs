@@ -26,7 +26,8 @@ pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
 /// The node that builds a database's new data directory, which the other instances then copy.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DatabaseSeedNode {
-    /// The database's failover epoch when the job checked that it was stopped.
+    /// The number of the database's latest primary election when the job checked that the database
+    /// was stopped. The switch to the new data is refused if another election has begun since.
     pub epoch: u32,
     pub node: u32,
 }

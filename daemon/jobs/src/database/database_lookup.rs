@@ -35,8 +35,9 @@ pub(super) const READ: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
-/// The declaration defaults for a job that acts on one database. Such a job takes no lock, because
-/// it may wait for instances that only a concurrent `db_failover` can bring back.
+/// The declaration defaults for a job that acts on one database. Such a job takes no lock. It may
+/// wait for instances that only `db_failover` can bring back, and a lock would keep `db_failover`
+/// from running meanwhile.
 pub(super) const ACT: JobDeclaration = JobDeclaration {
     kind: JobDeclaration::ACT.kind,
     execution: JobDeclaration::ACT.execution,

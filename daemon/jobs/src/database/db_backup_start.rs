@@ -83,8 +83,8 @@ async fn plan_backup(database: &JobDatabaseHandle<'_>) -> Result<DatabaseBackupP
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: run.int_param(LEVEL.name).and_then(|level| level.try_into().ok()).unwrap_or(0),
         expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
-        // Pass time 0 if the master's clock may be wrong, so that no backup counts as expired and
-        // is deleted.
+        // Pass the time 0 if the master's clock may be wrong. No backup then counts as expired, so
+        // a wrong clock cannot cause a deletion.
         now_s: if run.clock().suspect_offset_us().is_some() { 0 } else { now.0 / 1_000_000 },
     };
     Ok(DatabaseBackupPlan { primary, options, archive, is_new_archive })

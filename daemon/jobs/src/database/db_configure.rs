@@ -122,7 +122,8 @@ async fn merge_postgres_parameters(
     for entry in run.list_param("params_delete").iter().flat_map(|text| text.split_whitespace()) {
         let (name, _) = entry.split_once('=').unwrap_or((entry, ""));
         let name = name.trim_start_matches('-').to_ascii_lowercase();
-        // Only warn if the parameter is not set, so that a script can safely repeat the call.
+        // Deleting a parameter that is not set causes a warning instead of an error, so that a
+        // script can safely repeat the call.
         if parameters.remove(&name).is_none() {
             warnings.push(format!("`params_delete`: {name} is not set"));
         }
@@ -178,9 +179,10 @@ async fn plan_change(
     let mut new = requested_config(run, &old)?;
     new.validate_strict_replication(health.database.volume.redundancy)
         .map_err(JobError::Declined)?;
-    // In `strict` mode, commits block while no standby streams. Enabling that mode therefore needs
-    // streaming standbys. So does changing the password in that mode, because that change is a
-    // commit.
+    // With the database's `strict` setting, PostgreSQL blocks commits while no standby is
+    // replicating. Require replicating standbys before enabling the setting. Also require them for
+    // a password change while the setting is on, because that change is itself a transaction that
+    // would block.
     let password = run.param("password");
     let needs_standby = new.strict && (!old.strict || password.is_some());
     if needs_standby && old.running && !health.is_failover_ready() {

@@ -164,8 +164,8 @@ async fn create_directories(
 }
 
 /// Waits until the new database's instances are ready. If the wait times out but the primary takes
-/// writes, the job succeeds with a warning. A failed job would never show the generated admin
-/// password.
+/// writes, the job succeeds with a warning. Failing instead would lose the generated admin
+/// password, which only a successful job returns.
 async fn wait_for_instances(
     database: &JobDatabaseHandle<'_>,
 ) -> Result<DatabaseHealthView, JobError> {

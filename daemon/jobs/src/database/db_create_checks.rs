@@ -31,8 +31,9 @@ pub(super) struct NewDatabasePlan {
     pub config: DatabaseConfig,
     /// The ports that are free on all nodes.
     pub ports: Vec<u16>,
-    /// The database's nodes that the data volume does not list. They have the volume's disk, and
-    /// `db_create` creates the volume's directory on them.
+    /// The new database's nodes on which its data volume does not exist yet. A data volume is a
+    /// directory on a named disk. Each of these nodes has a disk of that name, so `db_create`
+    /// creates the directory there.
     pub nodes_outside_volume: Vec<u32>,
     pub warnings: Vec<String>,
 }

@@ -36,8 +36,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_delete(run)),
 };
 
-/// The database's failover epoch and its online and offline nodes, as seen when `db_delete` ran its
-/// checks.
+/// The number of the database's latest primary election (its epoch) and its online and offline
+/// nodes, as seen when `db_delete` ran its checks.
 #[derive(Serialize, Deserialize)]
 struct DatabaseDeletionPlan {
     epoch: u32,

@@ -47,7 +47,8 @@ struct ManualDatabaseFailoverPlan {
     above: u32,
 }
 
-/// The nodes whose reports the primary election needs, but which cannot report now.
+/// The nodes that block the election of a new primary. The election needs a report on each of these
+/// nodes' PostgreSQL data, and they cannot give one now.
 fn instances_blocking_election(
     health: &DatabaseHealthView,
     state: &DatabaseFailoverState,

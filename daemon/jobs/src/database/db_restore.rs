@@ -142,8 +142,10 @@ fn usable_backups_of_source<'a>(
     Ok(backups)
 }
 
-/// For a restore with `time: latest`, checks that the backup belongs to the source database's
-/// newest WAL archive. Warns if archiving has stopped, because the newest commits are missing then.
+/// For a restore with `time: latest`, checks that the backup belongs to the WAL archive that the
+/// source database used last. A database can have older archives too, which lack its newest
+/// commits. Warns if writing to the last archive has stopped, because the newest commits are then
+/// missing there as well.
 fn check_archive_is_current(
     run: &Run,
     archive: &WalArchiveConfig,

@@ -26,7 +26,7 @@ pub(super) struct DatabaseNodeChangePlan {
     pub old: DatabaseConfig,
     pub new: DatabaseConfig,
     pub switchover: Option<PostgresRestartRequest>,
-    /// The nodes that lack the volume's directory.
+    /// The nodes on which the directory of the database's data volume does not exist yet.
     pub without_volume: Vec<u32>,
     /// The removed nodes whose instance directory has no data.
     pub empty_directories: Vec<u32>,

@@ -40,7 +40,8 @@ pub(super) async fn wait_for_config_reload(
     database.wait_until("loaded its parameters", have_all_loaded).await
 }
 
-/// Whether the instance can be expected to stream soon, if it does not yet.
+/// Whether the PostgreSQL instance on `node` is starting or is a standby, and reports no error.
+/// Such an instance either streams WAL from the primary or will do so soon.
 fn may_stream_soon(health: &DatabaseHealthView, node: u32) -> bool {
     matches!(health.role(node), PostgresInstanceRole::Starting | PostgresInstanceRole::Standby)
         && health.status(node).is_some_and(|status| status.error.is_none())
@@ -53,7 +54,8 @@ pub(super) struct DatabaseRollingRestart<'a> {
 }
 
 impl DatabaseRollingRestart<'_> {
-    /// Restarts the standbys, and then switches over. Returns the health afterwards.
+    /// Restarts the database's standbys, and then its primary by a switchover. Returns the
+    /// database's health after the last restart.
     pub(super) async fn run(&self) -> Result<DatabaseHealthView, JobError> {
         self.restart_all().await.map_err(declined_to_failed)
     }
@@ -130,8 +132,9 @@ impl DatabaseRollingRestart<'_> {
         let result = run.memoize_across_reruns(&key, restart.run(database)).await?;
         let name = database.node_name(node);
         let Some(error) = result.start_error else {
-            // Stop if a standby did not come back. It is then unknown whether an instance can start
-            // with the new parameters.
+            // Fail the job if a restarted standby neither came back nor reported a start error. The
+            // new parameters may be the cause, so restarting further instances could take them down
+            // too.
             if !result.is_back
                 && node != first_primary
                 && !self.wait_for_standby_to_catch_up(&key, node).await?
@@ -141,16 +144,18 @@ impl DatabaseRollingRestart<'_> {
             return Ok(());
         };
         let failure = format!("{name} does not start: {error}");
-        // Restore the previous parameters only if the primary is unchanged. After a switchover, the
-        // new primary already runs with the new parameters.
+        // Restore the previous parameters only if no switchover has happened. After a switchover,
+        // the new primary is an instance that has already started with the new parameters, so they
+        // are known to work.
         if result.primary == first_primary && self.roll_back_parameters(node).await? {
             return Err(JobError::Failed(format!("{failure}. The new values were taken back")));
         }
         Err(JobError::Failed(failure))
     }
 
-    /// Waits briefly for a standby that seemed offline after its restart. The master has no status
-    /// of an instance while only the node's daemon restarts, or just after its own election.
+    /// Waits briefly for a standby that seemed offline after its restart, and returns whether it
+    /// has caught up. A running instance can seem offline, because the master has no status for it
+    /// while its node's daemon restarts, or just after a new master was elected.
     async fn wait_for_standby_to_catch_up(&self, key: &str, node: u32) -> Result<bool, JobError> {
         let database = self.database;
         let clock = database.run.clock();

@@ -131,8 +131,9 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     if !run.bool_param("add", false) {
         return Ok(json!(scan_addresses(run).await?));
     }
-    // Memoize the scan. The job function runs again if the device registry changes meanwhile, and
-    // must not send the passwords again.
+    // Memoize the scan's result, because the job function runs again if the device registry changes
+    // meanwhile. A second scan would try the passwords on every BMC again, and BMCs lock out a
+    // client after a few wrong ones.
     let mut output = run.memoize_across_reruns("found", scan_addresses(run.clone())).await?;
     run.acquire_lock(JobPathLock::write("devices")).await?;
     register_discovered::register_discovered_systems(&run, &mut output)?;
@@ -262,7 +263,8 @@ fn build_discovered_system(
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
     let is_same_device = |known: &&DeviceConnectionTarget| {
         let Some(bmc) = &known.bmc else { return false };
-        // Many BMCs of one vendor share a key, so the key alone does not identify a device.
+        // Compare the hardware identity as well as the BMC's TLS key. Many BMCs of one vendor share
+        // a key, so the key alone does not identify a device.
         let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;
         (is_trusted || here.as_ref() == Some(&bmc.address))
             && (bmc.system.is_none() || bmc.system == system.system)

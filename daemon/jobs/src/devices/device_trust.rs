@@ -18,8 +18,8 @@ use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, Devi
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
-/// Timeout in seconds for probing all selected devices. It is long enough for a small node to
-/// exchange keys with ten thousand devices.
+/// Timeout in seconds for probing all selected devices. It is long enough for a cluster node with
+/// little CPU power to complete TLS and ssh handshakes with ten thousand devices.
 const POLL_TIMEOUT_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {

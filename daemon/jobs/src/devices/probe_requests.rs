@@ -35,7 +35,8 @@ pub(crate) fn online_nodes_reaching_device(
     Ok(nodes)
 }
 
-/// The check failure for a device when all cluster nodes that can reach it are offline.
+/// The failure that a device's health checks report if all cluster nodes that can reach the device
+/// are offline.
 fn no_node_online_failure() -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed.into_failure("no node of `via` is online")
 }

@@ -192,8 +192,8 @@ pub(crate) fn section_entries<'a>(
     }
 }
 
-/// Refuses `fields` if one copy per device would exceed the configuration's size limit. Call this
-/// before making the copies.
+/// Returns an error if storing `fields` in each of `devices` device entries would exceed the
+/// configuration's size limit. Call this before copying the fields into the entries.
 pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<(), RpcError> {
     if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
         return Ok(());
@@ -202,9 +202,10 @@ pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<
     Err(error.hint("put the fields that devices share into a profile"))
 }
 
-/// Whether this change to a device's `host` or `node` field is unsafe while a job has a hold
-/// (reservation) on the device. `device_return` would then put the wrong vCenter host or cluster
-/// node back into service.
+/// Whether this change to a device's `host` or `node` field is unsafe because a job has a hold
+/// (reservation) on the device. The job may have taken the vCenter host or cluster node that the
+/// field names out of service. `device_return` reads the field to undo that, and after a change it
+/// would act on the wrong host or node.
 pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
     let Some(hold) = DeviceHold::for_device(&state.config, name).filter(|hold| hold.job.is_some())
     else {

@@ -21,8 +21,9 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// Maximum age in seconds of cached probe results when matching a device action to an advice rule.
-/// The user has probably just read the `device_status` table built from those results.
+/// Maximum age in seconds of the cached probe results that are used to find out whether an advice
+/// rule recommended a device action. Cached results suffice, because a user who follows the advice
+/// has usually just seen it in `device_status`, which probed the device.
 const ADVICE_MAX_AGE_S: u64 = 30;
 
 /// The parameters of the job that an advice rule recommends for a device. Returns `None` if the
@@ -39,7 +40,8 @@ pub(super) fn recommended_action_params(
     if params.insert("devices".to_owned(), json!(device)).is_some() {
         return Err(RpcError::invalid("with", "leave `devices` out: the row names the device"));
     }
-    // YAML reads the words on and off as booleans.
+    // Convert a boolean in the power parameter `to` back to "on" or "off". A rule may be written in
+    // YAML, which reads those words as booleans.
     if let Some(is_on) = params.get("to").and_then(Value::as_bool) {
         params.insert("to".to_owned(), json!(if is_on { "on" } else { "off" }));
     }

@@ -85,9 +85,10 @@ impl NotificationFormat {
 }
 
 impl NotificationFeedFilter {
-    /// Whether a job that [`NotificationFeedFilter::matches`] is left out, because the message
-    /// about another job covers it. `ancestor_names` lists the names of the job's parent, of that
-    /// job's parent, and so on.
+    /// Whether the feed omits a job that passes [`NotificationFeedFilter::matches`], because the
+    /// message about another job, such as its parent, already covers it. Jobs are omitted only if
+    /// the filter has `parts: false`, which turns off separate messages for child jobs.
+    /// `ancestor_names` lists the names of the job's parent, of that job's parent, and so on.
     pub fn is_reported_by_ancestor_job(
         &self,
         record: &JobRecord,

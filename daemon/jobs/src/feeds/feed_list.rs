@@ -1,4 +1,5 @@
-//! `feed_list`: lists the feeds with their cursors.
+//! `feed_list`: lists the notification feeds, each with the position in the job history up to which
+//! it has delivered messages.
 
 use super::feed_config::{self, configured_feeds};
 use crate::{Job, JobError, Run};

@@ -163,7 +163,8 @@ fn given_text<'a>(params: &'a Params, key: &str) -> Option<&'a str> {
     params.get(key).and_then(Value::as_str).filter(|_| !call_removes_field(params, key))
 }
 
-/// `old` is the format of the stored feed, if there is one.
+/// Checks that the call's fields are valid for the feed's format `form`, and that a new feed does
+/// not exceed the limit on feeds. `old` is the format of the stored feed, or `None` for a new feed.
 fn check_field_rules(
     state: &State,
     params: &Params,
@@ -222,8 +223,9 @@ fn check_field_rules(
     Ok(())
 }
 
-/// Returns the history index in the parameter `skip` if it is ahead of the feed's cursor. The index
-/// is stored in the feed's field `after`, and the feed then sends only later records.
+/// Returns the value of the parameter `skip`, which is the index of the last history record that
+/// the feed must not send. Returns `None` if the parameter is absent or the feed has already passed
+/// that record. The index is stored in the feed's field `after`.
 fn feed_position_after_skip(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
     let Some(last) = params.get("skip").and_then(Value::as_u64) else { return Ok(None) };
     if last > state.chain.index {

@@ -52,7 +52,8 @@ fn file_get(run: &Run) -> Result<Value, JobError> {
 
 fn file_list(run: &Run) -> Value {
     let path = path_param(run.params());
-    // Without the slash, the prefix would also match buckets with a longer name.
+    // Append a slash to a bare bucket name. Otherwise the prefix `logs` would also match the files
+    // of the bucket `logs2`.
     let prefix = if path.contains('/') { path.to_owned() } else { format!("{path}/") };
     let only_missing = run.bool_param("missing", false);
     let state = run.state();

@@ -49,8 +49,8 @@ async fn file_put(run: Run) -> Result<Value, JobError> {
         None => FileDigestAndSize::deserialize(json!(run.params()))
             .map_err(|error| JobError::failed(error.to_string()))?,
     };
-    // Leave the content's SHA-256 out of the job's output, because a short secret could be
-    // brute-forced from it.
+    // Leave the file's SHA-256 out of the job's output, which the job history stores. The file may
+    // hold a short secret, and a reader of the history could brute-force it from the hash.
     let replaced = state.files.get(path.as_str()).map(|old| &old.job);
     let output = json!({"path": path, "bytes": content.bytes, "replaced_job": replaced});
     run.add_state_write(PlannedStateWrite::File {

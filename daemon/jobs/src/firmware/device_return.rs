@@ -90,8 +90,9 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             ended => undone.extend(ended?.then_some(step)),
         }
     }
-    // `hold` was read when this job started, but is still current, because no other job changes a
-    // hold that a job has placed. Restore the user's hold that it replaced, if any.
+    // Release the job's hold (reservation) on the device. If that hold replaced one that a user had
+    // placed, restore the user's hold. The variable `hold` dates from the start of this job but is
+    // still current, because no other job changes a hold that a job has placed.
     let at = path(&["devices", machine.name(), "held"]);
     hold.over
         .as_ref()
@@ -104,8 +105,8 @@ fn firmware_versions_by_target(status: &BmcFirmwarePollResult) -> Value {
 }
 
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
-/// running firmware versions. Returns `None` if `may_start` is set and a machine that was on before
-/// stays powered off.
+/// running firmware versions. If `may_start` is set and a machine that was on before the update
+/// stays off, returns `None` so that the caller can power the machine on.
 async fn wait_for_bmc_idle_and_host_back(
     machine: &DeviceActionContext<'_>,
     hold: &DeviceHold,

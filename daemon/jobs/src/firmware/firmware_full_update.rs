@@ -60,7 +60,8 @@ struct FirmwareTargetFlashResult {
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// The id of the permit (delegated right) that was charged one use for the child job.
+    /// The id of the permit that authorized the child job, and that was charged one use for it. A
+    /// permit is a delegated right that may have a limited number of uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
 }

@@ -1,7 +1,8 @@
 //! `firmware_image_load`: imports firmware images.
 //!
-//! The job holds no lock while it reads the files. If other images were added meanwhile, the job
-//! function is rerun with its memoized results, so two loads of one package create only one image.
+//! The job reads the files without holding a lock, and memoizes the result. If another job adds
+//! images meanwhile, the job function runs again and compares the memoized result with those
+//! images. Two concurrent loads of one package therefore create only one image.
 
 use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
 use crate::devices::{probe_requests, shared_params};
@@ -140,7 +141,8 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
 
 fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
     let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
-    // A node that runs an older version would ignore the checksum.
+    // Refuse the parameter `sha256` until all nodes support it. A node with an older version would
+    // import the file without verifying the checksum.
     if state.feature_level < feature_level::MAKERS {
         return Err(RpcError::not_in_this_version("sha256"));
     }
@@ -243,8 +245,9 @@ fn find_duplicate_image<'a>(
             .filter(|(_, other)| has_file(other))
             .map(|(name, _)| name);
     }
-    // Find stored images with the same file. An image that has another name and differs only in the
-    // machine model is not a duplicate, because a package may list one file for several targets.
+    // Find the stored images that have the same file. A vendor's package may list one file several
+    // times, each time for different machine models. An image with another name is therefore not a
+    // duplicate if it has the same vendor software id but applies to other models.
     let same = stored.iter().filter(|(other_name, other)| {
         has_file(other) && (*other_name == name || !other.fits.shares_id_across_models(&image.fits))
     });

@@ -141,9 +141,10 @@ fn has_no_admin_params(params: &Params) -> bool {
     ADMIN_PARAMS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
 }
 
-/// Returns the caller's permits (delegated rights) that may authorize the call. This check is
-/// preliminary, because the replicated state does not list the devices of an update plan. The job
-/// checks the permits again when it runs. Creating a plan does not count as a use of a permit.
+/// Returns the caller's permits (delegated rights) that may authorize the call. This check is only
+/// preliminary. It sees only the replicated state, and the devices of a saved update plan are
+/// stored in the job history. The job checks the permits against those devices when it runs.
+/// Creating a plan does not count as a use of a permit.
 fn permit_scope_for_call(
     state: &State,
     caller: JobCaller<'_>,
@@ -169,8 +170,9 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             None => update_planner::build_plan(&run).await?,
         }));
     }
-    // Memoize the outcome. The notification program (`tell`) runs only once, so a rerun of the job
-    // function must reach the same outcome.
+    // Memoize the update's outcome, so that a rerun of the job function ends with the same one. The
+    // parameter `tell` can name a program that announces the outcome. That program runs at most
+    // once, and could not announce a changed outcome.
     let ended = async {
         Ok(match apply_plan(&run).await {
             Ok(report) => (Outcome::Ok, report.summary.clone(), json!(report)),

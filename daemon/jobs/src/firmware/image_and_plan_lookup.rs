@@ -51,8 +51,9 @@ pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Valu
     .cloned()
 }
 
-/// Iterates over the rows of a firmware snapshot. The rows are stored by firmware target, because a
-/// single list is limited to 64 KiB.
+/// Iterates over the rows of a firmware snapshot. A snapshot has a separate list of rows for each
+/// firmware target, because one list of all rows could exceed the limit of 64 KiB for a config
+/// value.
 pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
     snapshot["targets"]
         .as_object()

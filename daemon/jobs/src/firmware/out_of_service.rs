@@ -81,8 +81,9 @@ pub async fn enter_maintenance(
         .await
 }
 
-/// Fails if this job or its parent `firmware_update` job was stopped. A child job may outlive its
-/// parent only once flashing has begun.
+/// Fails if this job or its parent `firmware_update` job was cancelled or has passed its deadline.
+/// Stopping the parent does not stop this job automatically, because a flash that has begun must be
+/// able to finish. Before flashing begins, this job therefore checks the parent itself.
 fn ensure_update_not_stopped(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     match machine.run.environment().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),

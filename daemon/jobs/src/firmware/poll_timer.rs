@@ -1,4 +1,5 @@
-//! Timeouts that are counted in a machine's poll intervals.
+//! A timer for the loops that poll a BMC during a firmware update. Timeouts are given in seconds,
+//! or as a multiple of the device's configured poll interval.
 
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;

@@ -44,10 +44,13 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
     Some(format!("{device} is {other}"))
 }
 
-/// Whether the device's last flash job ended as indeterminate so recently that the BMC may still be
-/// writing. Polling cannot rule that out, because it detects neither a write without a BMC task nor
-/// a shutdown that has just begun. The period is one poll interval shorter than the timeout of
-/// `device_return`, so that job can wait for the period to end.
+/// Whether the device's last flash job ended with an unknown outcome so recently that the BMC may
+/// still be writing. The answer depends only on the time since that job ended, because a poll can
+/// miss a write that has no BMC task, or a shutdown that has just begun.
+///
+/// The job `device_return` waits for this function to return false before it puts the machine back
+/// in service. The waiting period is one poll interval shorter than that job's timeout, so the job
+/// does not time out.
 pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) -> bool {
     let environment = machine.run.environment();
     let lasts_us =
@@ -59,8 +62,8 @@ pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) ->
     })
 }
 
-/// Returns a reason to decline a blade while its shared BMC may still be writing an image. The
-/// reason does not reveal the names of other blades.
+/// Returns a reason to decline a blade's update while the BMC that it shares with other blades may
+/// still be writing an image. The reason does not reveal the names of those blades.
 pub fn shared_bmc_refusal_reason(machine: &DeviceActionContext<'_>) -> Option<String> {
     let state = machine.run.environment().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);

@@ -179,8 +179,8 @@ impl FirmwareRollout<'_> {
             self.report_progress(outcomes.len(), failures)?;
             let end = match select(live.next(), environment.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
-                // `sleep` returns immediately once the job is stopping, so await the next result
-                // instead.
+                // Once the job is stopping, `sleep` returns immediately and this loop would spin.
+                // Wait for the next child job's result instead.
                 Either::Right((_, end)) if self.run.stop_reason().is_some() => end.await,
                 Either::Right(_) => continue,
             };
@@ -316,7 +316,8 @@ impl FirmwareRollout<'_> {
         ))
     }
 
-    /// Whether the machine may have been drained externally before its update began.
+    /// Whether someone other than this cluster's jobs may have drained the machine in Slurm before
+    /// its update began. Also returns true if Slurm cannot be queried.
     async fn may_be_drained_externally(&self, name: &str) -> Result<bool, JobError> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
@@ -392,9 +393,9 @@ impl FirmwareRollout<'_> {
         };
         let are_all =
             |allowed: &[FirmwareTargetOutcome]| results.iter().all(|one| allowed.contains(one));
-        // Decide the job's outcome. A machine whose BMC could not be read has a declined row for
-        // `ANY_TARGET`. Such rows do not decline the job if the rest of the fleet is already up to
-        // date.
+        // Decide the job's outcome. A machine whose BMC could not be read appears in the plan as
+        // one declined row for the whole machine (`ANY_TARGET`). Such rows do not make the job end
+        // as declined if all other machines are already up to date.
         let has = |result: FirmwareTargetOutcome| output.counts.contains_key(result.as_str());
         let is_refused = |row: &FirmwarePlanRow| {
             row.result == FirmwareTargetOutcome::Declined && row.target != plan_rows::ANY_TARGET

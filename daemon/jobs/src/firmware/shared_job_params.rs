@@ -102,8 +102,9 @@ pub const ACT: JobDeclaration = JobDeclaration {
     ..JobDeclaration::ACT
 };
 
-/// The device action parameters of all firmware jobs. They classify each job as a restart, so that
-/// a cluster node that runs on the affected machine is never chosen to send the job's requests.
+/// The `DeviceActionParams` that all firmware jobs use. They classify the job as a restart of the
+/// machine. If that machine is a cluster node, this classification makes another node send the
+/// job's BMC requests, because the restart could interrupt the sender.
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),
@@ -145,9 +146,11 @@ pub fn resolve_device(
     Ok((registry, device))
 }
 
-/// The locks of a job that takes `device` and its `neighbours` out of service, or returns them to
-/// service. Jobs on blades are serialised by a lock on the shared BMC, which the function `on_bmc`
-/// creates. Locking the BMC avoids revealing other blades' names to a caller with limited rights.
+/// The locks of a job that takes a machine out of service or returns it to service. They cover the
+/// devices in the parameters `device` and `neighbours` (blades that share a component with it), and
+/// the device's BMC. The function `on_bmc` creates the BMC's lock. That lock serialises the jobs on
+/// all blades behind one BMC without naming those blades, which the caller may not be allowed to
+/// see.
 pub fn maintenance_locks(
     state: &State,
     params: &Params,

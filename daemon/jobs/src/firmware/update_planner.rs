@@ -24,7 +24,8 @@ use tiebeam_devices::registry::DeviceRegistry;
 
 /// Rough estimate of the seconds that one image takes, including the restart.
 const FLASH_ESTIMATE_S: u64 = 1080;
-/// Maximum clock skew of a BMC. With more skew, it may reject the signature of a new image.
+/// The error of a BMC's clock, in seconds, above which an update plan warns. A BMC with a wrong
+/// clock may reject the signature of a new image.
 const CLOCK_SKEW_MAX_S: u64 = 300;
 
 /// The versions in a firmware snapshot, by device and firmware target.
@@ -47,8 +48,9 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
     let mut all = FirmwarePlanRowsByDevice::new();
     let mut shared = BTreeSet::new();
-    // A component that blades share is assigned to the first blade. Sort cluster nodes to the end,
-    // because they are updated last and would delay the shared component's update.
+    // Sort the devices that are cluster nodes to the end. The loop below assigns the update of a
+    // component that several blades share to the first of those blades. Cluster nodes are updated
+    // last, so choosing one would delay that component's update.
     let mut ordered = Vec::from_iter(devices.iter().zip(&statuses));
     ordered.sort_by_key(|(device, _)| device.entry.node.is_some());
     for (Device { target, .. }, polled) in ordered {
@@ -229,8 +231,8 @@ fn warn_of_bmc_clock_and_key_change(
     }
 }
 
-/// Warns about images that declare no host restart, although the BMC applies them only at a
-/// restart.
+/// Warns if an image's metadata says that it needs no restart of the host, although the BMC applies
+/// images for that component only at a restart.
 fn warn_of_undeclared_restarts(
     run: &Run,
     images: &FirmwareImagesByName,

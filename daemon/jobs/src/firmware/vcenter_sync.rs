@@ -1,7 +1,7 @@
 //! `vcenter_sync`: matches a vCenter's hosts to devices.
 //!
-//! Like `device_trust`, the job holds no lock. The job function is rerun if a config entry that it
-//! writes has changed meanwhile.
+//! The job holds no lock. If another job changes a config entry that this job is about to write,
+//! the job function runs again.
 
 use super::shared_job_params;
 use crate::devices::result_summary::MultiDeviceResultSummary;

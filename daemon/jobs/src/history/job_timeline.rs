@@ -50,7 +50,8 @@ pub(super) fn build_job_timeline(
             .locks
             .iter()
             .any(|lock| lock.strip_prefix("write ").is_some_and(|path| locked.contains(&path)));
-        // For a failed job, list every record, because any of them may be the cause.
+        // If the job that the report is about has failed, list every record of the period, because
+        // any of them may explain the failure.
         TimelineRowInclusion::counted_if(
             has_failed || is_itself || is_child || changes_locked || shares_lock,
         )

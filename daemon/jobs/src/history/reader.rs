@@ -104,7 +104,8 @@ impl HistoryScanCoverage {
 
 /// Scans the history of this node. The calls block.
 pub trait JobHistoryReader {
-    /// Visits the records of a period, from the most recently appended to the oldest.
+    /// Visits the records of a period, from the most recently appended to the oldest. With
+    /// an `owner`, only that user's jobs are visited.
     fn scan_records(
         &self,
         query: &TimelineScanFilter,

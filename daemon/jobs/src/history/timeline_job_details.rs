@@ -1,5 +1,5 @@
-//! Adds what the console shows of a job to the job's row in `what_happened`: the outcome, the
-//! target, and a summary in words.
+//! Adds a job's outcome, target and summary to its row in the timeline of `what_happened`. The
+//! console displays these fields.
 
 use crate::Run;
 use crate::job_affected_resources;

@@ -17,8 +17,9 @@ const EVENTS_MAX: usize = 10_000;
 /// Maximum number of records in memory, not counting events. The row limit does not bound this
 /// number, because many similar logins are merged into one row.
 const RETAINED_MAX: usize = 5_000;
-/// Number of rows to collect beyond the caller's `limit`. Records are not stored in exact time
-/// order, so the newest rows by time may come slightly later in the scan.
+/// Number of rows to collect beyond the caller's `limit`. The scan reads records in reverse storage
+/// order, which is not exactly time order. A scan that kept only `limit` rows could therefore miss
+/// some of the newest ones.
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The context of a `what_happened` call: the caller, the period, and access to the records.
+//! One question to `what_happened`: the caller, the period, and access to the records.
 
 use super::database_timeline::is_event_of_database;
 use super::reader::{HistoryScanCoverage, JobHistoryReader, TimelineScanFilter};
@@ -97,8 +97,9 @@ impl<'a> TimelineQuery<'a> {
             &TimelineScanFilter { owner: self.sees_own_jobs_only(), ..query },
             &mut |found| {
                 let record = Seen::read(found.canonical);
-                // Filter by event type again, because a history index in an older format does not
-                // store event types.
+                // Check the event type here, although the scan was already asked to filter by it. A
+                // history index in an older format does not store event types, so the scan may
+                // return events of any type.
                 let has_type =
                     event_types.is_empty() || event_types.iter().any(|word| record.is(word));
                 if has_type && self.can_see(&record) && predicate(&record) {

@@ -109,8 +109,10 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         return Err(invalid_param("identifier", text));
     }
     if params.contains_key("tag") {
-        // Reject `tag` instead of giving it another meaning. Clients written for ConfD use `tag` to
-        // name a cursor that the server stores, and would otherwise get empty lists.
+        // Reject the parameter `tag`, which is not implemented. This job is compatible with the API
+        // of Exasol's ConfD, where `tag` names a stored log position from which the next call
+        // continues. Do not reuse the name for a filter, because ConfD clients would then get empty
+        // results instead of an error.
         let error =
             invalid_param("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));

@@ -58,8 +58,8 @@ pub(crate) const PARAMS: &[Param] =
 pub(crate) const START_PARAMS: &[Param] =
     &[SERVICE, NODES, TIMEOUT, node_batches::BATCH, node_batches::STOP_AFTER_FAILURES, SETTLE];
 
-/// Default for how long a started service must stay up. Many daemons read their configuration first
-/// and exit after a second or two.
+/// Default number of seconds that a service must stay up for its start to count as successful. A
+/// daemon with a bad configuration often starts normally, and exits only a second or two later.
 const SETTLE_S: u64 = 3;
 
 /// systemd's names of the jobs that can be pending for a unit.

@@ -29,8 +29,9 @@ pub struct DueScheduledRun {
 }
 
 impl DueScheduledRun {
-    /// The user under whose name the scheduled job is submitted. If the owner's account was
-    /// deleted, the user is root, so that a later account with the same name cannot see the job.
+    /// The user under whose name the scheduled job is submitted, normally the schedule's owner. If
+    /// the owner's account was deleted, the job is declined and recorded under root. Recording it
+    /// under the owner's name would show it to a later account with that name.
     pub fn user(&self) -> &str {
         if self.has_owner { &self.schedule.user } else { "root" }
     }
@@ -73,8 +74,9 @@ struct CachedScheduleDueTime {
 
 #[derive(Default)]
 pub struct ScheduleDueTimeCache {
-    /// The replicated schedule cursors from which the cached due times were computed. Any change to
-    /// a schedule's config entry also changes the cursors, so comparing them detects a stale cache.
+    /// The replicated cursors from which the cached due times were computed. A cursor holds the
+    /// time up to which its schedule has been processed. Any change to a schedule's config entry
+    /// also changes the cursors, so comparing them detects a stale cache.
     cursors: CronScheduleCursors,
     schedules: BTreeMap<Arc<str>, CachedScheduleDueTime>,
     earliest_due: Option<Time>,

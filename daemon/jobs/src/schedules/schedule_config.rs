@@ -49,8 +49,9 @@ pub struct ScheduleConfig {
     pub params: String,
     /// The schedule's owner. Each scheduled job runs as this user.
     pub user: String,
-    /// The config revision that created the owner's account. It keeps a later account with the same
-    /// name from inheriting the schedule.
+    /// The config revision that created the owner's account. If that account is deleted and its
+    /// name is reused, the new account has a different creation revision, and so does not inherit
+    /// the schedule.
     pub account: u64,
     pub paused: bool,
     pub start_within_s: u64,

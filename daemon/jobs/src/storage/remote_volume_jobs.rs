@@ -22,7 +22,8 @@ const ACCESS_KEY: [&str; 2] = ["username", "s3_access_key"];
 const SECRET_KEY: [&str; 2] = ["password", "s3_secret_key"];
 const NAME: &str = "remote_volume_name";
 const ID: &str = "remote_volume_id";
-/// The lowest id of a remote volume. The value is the same as in ConfD, for compatibility.
+/// The lowest id of a remote volume. ConfD, the Exasol daemon whose API these jobs are compatible
+/// with, uses the same value.
 const FIRST_ID: u32 = 10_000;
 
 const MODIFY: JobDeclaration = JobDeclaration {

@@ -56,8 +56,9 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
     let wanted = i64::from(volume.redundancy) + sign * run.int_param("delta").unwrap_or(1);
     let mut databases = database_config::databases(&state);
     databases.retain(|_, database| database.config.volume == name);
-    // Limit the redundancy to the number of available nodes. A database may have been enlarged to
-    // more nodes than its volume lists, so use the largest count.
+    // Limit the redundancy to the number of nodes that can hold a copy. A database on this volume
+    // may run on more nodes than the volume's config lists, so take the largest node count of the
+    // volume and its databases.
     let counts = databases.values().map(|database| database.config.active.len());
     let limit = counts.fold(volume.nodes.len(), usize::max).min(INSTANCES_MAX);
     let is_possible = |wanted: &u32| *wanted >= 1 && (sign < 0 || *wanted as usize <= limit);

@@ -74,8 +74,9 @@ impl AutoRolloutTemplateCache {
         self.by_name.iter().filter_map(due).collect()
     }
 
-    /// Returns the job id of a failed template rollout whose inputs include this unconfirmed config
-    /// change. Returns `None` if a rollout has succeeded since the change was made.
+    /// Returns the job id of a failed template rollout that depends on `change`, a config change
+    /// that is reverted unless it is confirmed. Returns `None` if a rollout of that template has
+    /// succeeded since the change was made.
     pub fn failed_rollout_for_change(
         &self,
         state: &State,

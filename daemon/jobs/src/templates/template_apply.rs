@@ -82,8 +82,9 @@ fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTarget
 struct TemplateStepFailure {
     outcome: Outcome,
     error: String,
-    /// Whether the step was interrupted, in which case the node has not restored its old files
-    /// itself.
+    /// Whether the step was interrupted, for example by a killed process. A node restores its old
+    /// files by itself after an ordinary failure. An interrupted step cannot do that, so the job
+    /// must request the restore.
     is_interrupted: bool,
     /// Whether the node returned a command record for the step. If so, the node is reachable and
     /// can run a retry or a restore.
@@ -222,8 +223,9 @@ async fn choose_rollout_nodes(
         let digest = template_input_digest(&state, name, template);
         Ok(TemplateRolloutScope { template: name.to_owned(), digest, nodes, left_out })
     };
-    // Use another key for a dry run. The state machine treats a job that has memoized `SCOPE_KEY`
-    // as the template's latest real rollout.
+    // Memoize a dry run's nodes under "preview" instead of `SCOPE_KEY`. The state machine records
+    // any job that memoizes `SCOPE_KEY` as the template's latest rollout, and a dry run must not
+    // count as one.
     run.memoize_across_reruns(if run.is_action_dry_run() { "preview" } else { SCOPE_KEY }, choose)
         .await
 }

@@ -219,8 +219,8 @@ fn find_token_to_revoke<'a>(
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;
     let name = name_param(params);
-    // Include expired tokens. A token that only looks expired because the clock is wrong would work
-    // again once the clock is corrected, so it must be revocable.
+    // Include expired tokens among those that can be revoked. A token may only look expired because
+    // the clock is wrong, and would work again once the clock is corrected.
     let own = || state.api_tokens.iter().filter(|(_, token)| token.user == user);
     let names = own().map(|(_, token)| token.name.as_str());
     let named = own().filter(|(_, token)| token.name == name);

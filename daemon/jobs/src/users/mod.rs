@@ -183,8 +183,9 @@ fn is_locked_password_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// Checks a new password's length, and rejects the values that mean "no password" in `user_create`.
-/// Otherwise an attempt to lock a user out with `*` would set a one-character password.
+/// Checks a new password's length, and rejects `*` and hashes that begin with `!`. In
+/// `user_create`, as in /etc/shadow, those values disable password login. An administrator who
+/// passed `*` here to lock a user out would otherwise set the password to that one character.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password_length(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);

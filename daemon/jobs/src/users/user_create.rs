@@ -9,7 +9,8 @@ use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
-/// Validity of a one-time secret in microseconds. 72 hours cover a weekend.
+/// Lifetime, in microseconds, of the one-time secret with which a new user sets a first password.
+/// It is 72 hours, so that a secret issued on Friday still works on Monday.
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
 
 pub(crate) static JOB: Job = Job {

@@ -1,4 +1,5 @@
-//! Performs the actions that the agent's rules have chosen, on the server and its directory.
+//! Performs the actions that the agent's state machine has chosen, on the PostgreSQL server and its
+//! directory.
 
 use super::PostgresAgent;
 use crate::agent_stdio::PostgresAgentStdioChannels;
@@ -114,8 +115,10 @@ impl PostgresAgent {
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresServerLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
-        // Skip crash recovery if the data is stale, which the metadata records as a raft id of 0.
-        // Recovery would write WAL on a timeline that another primary has continued.
+        // Skip crash recovery if the data directory is stale, for example because it was replaced
+        // by an older copy. The agent's metadata marks stale data by setting `raft_id` to 0. The
+        // timeline of such a copy may already continue on other nodes, and recovery would append
+        // conflicting WAL to it.
         let is_stale = self.rules.metadata.raft_id == 0;
         if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
             crash_recovery::run(&self.directory, &self.programs, pipes);
@@ -126,9 +129,9 @@ impl PostgresAgent {
 
     /// Starts a new WAL segment shortly after a promotion.
     ///
-    /// Each promotion copies the current segment to the new timeline, and PostgreSQL removes old
-    /// WAL only by segment number. An idle database would otherwise keep one more copy after each
-    /// failover.
+    /// Each promotion copies the current segment to the new timeline under the same segment number.
+    /// PostgreSQL removes old WAL only once the segment number has advanced, which may never happen
+    /// in an idle database. Without the switch, each failover would leave one more copy on disk.
     pub(super) fn switch_wal_after_promotion(&mut self, seen: &PostgresAgentObservation) {
         let is_primary = seen.last_poll_result().is_some_and(|poll| !poll.in_recovery);
         if self.promoted.take_if(|at| is_primary && at.elapsed() > SEGMENT_SWITCH_DELAY).is_some() {
@@ -139,7 +142,9 @@ impl PostgresAgent {
 
     fn start_partial_wal_copy_once(&mut self) {
         if self.segment_copy.is_none() {
-            // Copy the partial WAL segments in a thread, so that the agent is not blocked.
+            // Copy each `.partial` WAL segment that a promotion left behind to its original name,
+            // under which a lagging standby requests it. Use a thread, so that the agent's loop is
+            // not blocked.
             let data = self.directory.data.clone();
             self.segment_copy = Some(std::thread::spawn(move || {
                 timeline_files::copy_partial_segments(&data);

@@ -1,5 +1,6 @@
-//! The main loop of the agent, the process that supervises one PostgreSQL instance. It observes the
-//! server, asks the rules for an action, and performs it.
+//! The main loop of the agent, the process that supervises one PostgreSQL instance. The loop
+//! observes the server, asks `PostgresAgentStateMachine` for the next action, and performs that
+//! action.
 //!
 //! If the daemon exits, the agent keeps running until PostgreSQL stops. A restarted daemon starts a
 //! new agent, which kills the old agent and adopts the running server.
@@ -47,8 +48,9 @@ struct PostgresAgent {
     saved_metadata: PostgresAgentDurableState,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
-    /// Whether the agent's ordinary SQL session was lost since the server started. The server may
-    /// be at `max_connections`, so the agent then uses a replication connection.
+    /// Whether the agent has lost its ordinary SQL session since the server started. If so, the
+    /// agent reconnects with a replication connection, which the server accepts even if clients
+    /// have used up `max_connections`.
     has_session_ended: bool,
     settings: PostgresReplicationSettings,
     /// The revision of the database's configuration that this agent last wrote to
@@ -89,8 +91,9 @@ pub(crate) fn run_agent() -> Result<(), String> {
         pipes.send(PostgresInstanceStatus {
             revision: spec.revision,
             epoch: spec.failover.epoch,
-            // Report that the data exists, because it may only be inaccessible for now. A failover
-            // election must not treat it as lost.
+            // Report `has_data` although the agent could not start. The data directory may be only
+            // temporarily inaccessible, and the election of a new primary must not treat its data
+            // as lost.
             has_data: true,
             role: PostgresInstanceRole::Failed,
             error: Some(error),

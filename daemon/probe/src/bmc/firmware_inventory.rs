@@ -107,7 +107,8 @@ async fn read_installed_firmware(
         let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
         match read_collection(client, &expanded).await {
             Err(failure) if failure.is_login_denied() => return Err(failure),
-            // Ignore other errors. The plain listing below shows whether the BMC works at all.
+            // Ignore other errors of the `$expand` request. The code below then lists the items
+            // without `$expand`, and fails if the BMC does not work at all.
             entries => listed = entries.unwrap_or_default(),
         }
     }

@@ -83,7 +83,8 @@ pub async fn send_update_request(
             retry_after_s: header_value(&answer, "retry-after")
                 .and_then(|text| text.trim().parse().ok()),
         },
-        // Do not return an error, because the request may have reached the BMC.
+        // Report the failure inside an `Ok` response. The caller takes an `Err` to mean that
+        // nothing was sent, but this request may have reached the BMC.
         Err(failure) => {
             BmcFirmwareUpdateResponse { said: failure.why, ..BmcFirmwareUpdateResponse::default() }
         }

@@ -20,9 +20,11 @@ use tokio::net::UdpSocket;
 /// the message with its two checksums.
 const PRESENCE_REQUEST: [u8; 23] =
     [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0x20, 0x18, 0xc8, 0x81, 0, 0x38, 0x8e, 4, 0xb5];
-/// Cipher suites, strongest first. If none is specified, `ipmitool` may search for 10 s.
+/// The IPMI cipher suites to try, strongest first. Each is passed to `ipmitool` explicitly, because
+/// its own search for a cipher suite can take 10 s.
 const CIPHERS: [u8; 2] = [17, 3];
-/// The timeout of one `ipmitool` call, as a multiple of `bmc.answer_s`.
+/// The timeout of one `ipmitool` call, as a multiple of the BMC's response timeout (the setting
+/// `bmc.answer_s`). One call needs several round trips.
 const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.

@@ -36,16 +36,18 @@ impl BmcLoginDenialHistory {
     }
 }
 
-/// Throttles logins to one BMC. Tracks accepted and denied logins for each pair of credential
-/// revision and BMC key.
+/// Throttles logins to one BMC. Accepted and denied logins are tracked separately for each revision
+/// of the credential and each TLS key of the BMC.
 #[derive(Default)]
 pub struct BmcLoginPacer {
     histories: BTreeMap<(u64, String), BmcLoginDenialHistory>,
-    /// Fingerprint of the last credential that the BMC accepted. Storing the same credential again
-    /// gives it a new revision, and the fingerprint shows that it has worked before.
+    /// A hash of the last credential that the BMC accepted. If an operator stores the same
+    /// credential again, it gets a new revision number. The hash then shows that this credential
+    /// has worked before.
     accepted: Option<BmcCredentialHash>,
-    /// Whether the first credential that this process tries has worked on this BMC in an earlier
-    /// process. Its first denials then cause only short pauses.
+    /// Whether the credential with which this process starts is known to have worked on this BMC
+    /// before. If the BMC denies such a credential, the denial is probably spurious, so the first
+    /// retries follow after short pauses.
     pub is_first_proven: bool,
     /// The delay after which the last denied login should be retried once within the same
     /// operation.
@@ -64,7 +66,8 @@ impl BmcLoginPacer {
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
 
-    /// Fails while the credential is paused after a denial. The pause is capped at `pause_max`.
+    /// Fails if the BMC has denied this credential and the waiting time before the next login has
+    /// not passed yet. The waiting time is capped at `pause_max`.
     pub fn check_not_paused(
         &mut self,
         login: &DeviceCredential,
@@ -86,8 +89,8 @@ impl BmcLoginPacer {
         self.accepted = Some(credential_fingerprint(login, key));
     }
 
-    /// Records a denial and starts a pause. `detail` is empty or contains the rest of the BMC's
-    /// response.
+    /// Records that the BMC denied a login, and blocks further logins with this credential for a
+    /// while. `detail` is empty, or describes the BMC's response for the error message.
     pub fn record_denied(
         &mut self,
         login: &DeviceCredential,

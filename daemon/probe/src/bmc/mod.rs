@@ -49,8 +49,9 @@ struct BmcLoginState {
     logins: BmcLoginPacer,
     /// Whether the BMC accepts only session logins, not HTTP Basic.
     needs_session: bool,
-    /// The time at which the BMC last failed to respond. Queued requests for its other systems fail
-    /// immediately instead of timing out again.
+    /// The time and the error of the BMC's last timeout. One BMC may manage several machines, and
+    /// the requests that were already queued for them fail immediately instead of timing out one
+    /// after another.
     last_timeout: Option<(Instant, DeviceCheckFailure)>,
 }
 
@@ -103,7 +104,8 @@ impl BmcOperationContext<'_> {
         Duration::from_secs(self.bmc.answer_s.unwrap_or(ANSWER_S).into())
     }
 
-    /// Fails while the credential is paused after a denial.
+    /// Fails if the BMC has denied this credential and the waiting time before the next login has
+    /// not passed yet.
     fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceCheckFailure> {
         let pause_max = match self.operation {
             BmcOperation::Switch { to: BmcPowerAction::On, .. } => PAUSE_BEFORE_ON,
@@ -165,9 +167,10 @@ pub async fn run_operation(
     {
         return Err(failure.clone());
     }
-    // The credential is known to have worked in two cases: `device_trust` has stored the device's
-    // system path or cipher suite, or this is a power or update request, which a job sends only
-    // after polling the BMC.
+    // Decide whether the credential has worked on this BMC before. It has if the job `device_trust`
+    // stored a Redfish system path or an IPMI cipher suite for the device, because that job logs in
+    // to learn them. It also has if this is a power or update request, because a job sends those
+    // only after polling the BMC.
     memory.logins.is_first_proven = target.pins.system.is_some()
         || target.pins.cipher.is_some()
         || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));
@@ -181,7 +184,9 @@ pub async fn run_operation(
             }
             BmcProtocol::Ipmi => Box::pin(ipmi::run_operation(conversation)).await,
         };
-        // An error means that nothing was sent, so the entire operation can be retried.
+        // Retry once after a login denial that was probably spurious. Repeating the whole operation
+        // is safe, because it returns an error only if it sent nothing that could change the
+        // device.
         match memory.logins.take_retry_delay().filter(|_| report.is_err() && !has_retried) {
             Some(pause) => tokio::time::sleep(pause).await,
             None => break report,

@@ -330,7 +330,8 @@ async fn send_power_request(
         .await
     {
         Ok(answer) => answer,
-        // Do not return an error, because the request may have reached the BMC.
+        // Report the failure as `Ok`. The caller takes an `Err` to mean that nothing was sent, but
+        // this power request may have reached the BMC.
         Err(failure) => return Ok(format!("{kind}: {failure}")),
     };
     let message = format!("{kind}: {}", client.describe_response(&answer));

@@ -351,7 +351,8 @@ impl<'a> RedfishClient<'a> {
                 _ if repeats > REDIRECTS_MAX => return Ok(answer),
                 (307 | 308, Some(next)) => path = next,
                 (428, _) if if_match.is_none() => if_match = Some(etag.unwrap_or("*").to_owned()),
-                // Some BMCs compare against a different ETag than the one that the resource shows.
+                // Retry with `If-Match: *`. Some BMCs reject even the ETag that they returned for
+                // the resource.
                 (412, _) if if_match.as_deref().is_some_and(|tag| tag != "*") => {
                     if_match = Some("*".to_owned());
                 }
@@ -443,8 +444,9 @@ impl<'a> RedfishClient<'a> {
                     format!("the BMC has no session free: {}", self.describe_response(&answer));
                 return Err(DeviceCheckFailureKind::Failed.into_failure(why));
             }
-            // Record a denied login even if the status is not 401. HTTP Basic has already been
-            // denied, so the password may be wrong.
+            // Count a failure to create a session as a denied login, even if its status is not 401.
+            // The BMC has already rejected the same password with HTTP Basic authentication, so the
+            // password may be wrong.
             return Err(match answer.status() {
                 StatusCode::UNAUTHORIZED => self.record_login_denied(""),
                 _ => self.record_login_denied(&format!(

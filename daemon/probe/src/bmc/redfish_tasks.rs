@@ -42,11 +42,13 @@ async fn parse_task_following_job_link(
     let Some(job) = BmcTask::successor_bmc_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
     // If the Redfish job that continued the task is missing, the outcome of the firmware write is
-    // unknown. Report the task as failed and unclear.
+    // unknown. Report the task as failed, and set `is_unclear` to show that the write may have
+    // succeeded anyway.
     Ok(job.or(task.map(|task| BmcTask { phase: BmcTaskPhase::Failed, is_unclear: true, ..task })))
 }
 
-/// The newest tasks that write firmware, the newest first, each with its resource.
+/// Lists the BMC's most recent tasks that write firmware, newest first. Each task is paired with
+/// its Redfish JSON.
 pub async fn list_update_tasks(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
@@ -81,8 +83,9 @@ async fn newest_task_paths(
     let links = read_collection(client, list).await?;
     let mut paths =
         Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));
-    // Some BMCs list numbered tasks in arbitrary order. For other ids, the list order is the only
-    // sign of age.
+    // Order the tasks from oldest to newest. If all task ids are numbers, sort by id, because some
+    // BMCs list such tasks in arbitrary order. Otherwise assume that the BMC lists the oldest task
+    // first.
     let number = |path: &String| resource_id(path).parse::<u64>().ok();
     if paths.iter().all(|path| number(path).is_some()) {
         paths.sort_by_key(number);

@@ -75,9 +75,10 @@ impl ServerCertVerifier for SignatureOnlyCertVerifier {
     }
 }
 
-/// Verifies a handshake signature for a certificate that rustls cannot parse, such as an X.509 v1
-/// certificate. Checking the signature is enough, because pinning covers only the public key. For
-/// any other certificate, returns `error`.
+/// Verifies a TLS handshake signature with the raw public key of a certificate that rustls cannot
+/// parse, such as an X.509 v1 certificate. The rest of the certificate is not needed, because a BMC
+/// is recognized by the pinned hash of its public key. If rustls can parse the certificate, returns
+/// `error`, the result of rustls's own verification.
 fn verify_with_raw_key(
     message: &[u8],
     leaf: &CertificateDer<'_>,
@@ -162,7 +163,8 @@ fn tls_failure(error: &Error) -> DeviceCheckFailure {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }
-        // The alert does not say whether the key type or the cipher is the problem.
+        // Name both possible causes in the message, because the BMC's TLS alert does not say
+        // whether the key type or the cipher is unsupported.
         Error::AlertReceived(HandshakeFailure | InsufficientSecurity) => format!(
             "the BMC refuses the TLS handshake: its certificate needs {KEYS}, and it needs a \
              cipher with ECDHE and AES-GCM; else use kind: ipmi ({error})"

@@ -93,7 +93,8 @@ impl DellFirmwareCatalog<'_> {
         let mut packages = Vec::new();
         let base = self.for_each_component(|package| {
             count += 1;
-            // Collect up to twice the limit, because 32-bit duplicates are dropped afterwards.
+            // Collect up to twice `PACKAGES_MAX`. The catalog may list a release as both a 32-bit
+            // and a 64-bit package, and the 32-bit one is dropped only afterwards.
             if packages.len() <= 2 * PACKAGES_MAX {
                 packages.extend(package.filter(|package| is_package_selected(package, selection)));
             }

@@ -124,8 +124,8 @@ async fn fetch_file_or_repository(
             names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)).min()?;
         Some(FirmwareFileOrRepository::Repository(zip, catalog))
     };
-    // Read a local repository export in place, because it may exceed the size limit of a spooled
-    // file.
+    // Read a local zip of a firmware repository in place instead of copying it into the working
+    // directory. The zip may exceed the size limit for such a copy.
     if let Some(opened) =
         source.local_path(name).filter(|_| request.sha256.is_none()).and_then(repository)
     {
@@ -169,8 +169,9 @@ async fn import_file(
             DellFirmwareCatalog { source, name, path: Path::new(&file.sha256), origin: name };
         return import_catalog(request, &catalog, loaded).await;
     }
-    // Over plain HTTP, load no accompanying files from the same source. Only the requested file has
-    // a known checksum and can be trusted.
+    // Over plain HTTP, fetch only the requested file, and no catalog or JSON description beside it.
+    // Without TLS, only a file with a known checksum can be trusted, and only the requested file
+    // has one.
     let nearby = if name.starts_with("http://") { &FirmwareImportSource::Empty } else { source };
     match extension(name).as_str() {
         "json" => import_from_json_description(nearby, name, &file, loaded).await,
@@ -253,14 +254,17 @@ fn read_description_file(file: &FirmwareImageFileInfo) -> Result<Vec<u8>, String
     std::fs::read(&file.sha256).map_err(|error| error.to_string())
 }
 
-/// Derives a name from the file name for image `nth` of `count`, if the description gives none.
+/// Derives an image's name from its file name, for use if the JSON description of the image gives
+/// no name. If the description lists several images (`count`), the image's number `nth` is
+/// appended.
 fn default_image_name(file: &FirmwareImageFileInfo, nth: usize, count: usize) -> String {
     let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
     let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
     if count == 1 { format!("{stem:.63}") } else { format!("{stem:.58}-{nth}") }
 }
 
-/// The descriptions in a file, each with the name of its image.
+/// Parses a JSON file that describes firmware images. Returns each description with the name of its
+/// image.
 fn parse_description_file(
     file: &FirmwareImageFileInfo,
 ) -> Result<Vec<(String, FirmwareManifestEntry)>, String> {

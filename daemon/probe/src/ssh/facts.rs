@@ -16,8 +16,9 @@ const PRELUDE: &str = "set -f; export LC_ALL=C;";
 /// file server do not pile up on the device. BusyBox's `timeout` needs `-t` before version 1.30.
 const FIND_TIMEOUT: &str = "for t in 'timeout -s KILL 4' 'timeout -t 4 -s KILL' ''; do \
                             $t true 2>/dev/null && break; done;";
-/// A fallback for `mountpoint "$1"` if that program is missing. The kernel escapes spaces in
-/// /proc/mounts.
+/// Shell code that replaces `mountpoint "$1"` on a device without that program, by searching
+/// /proc/mounts. It first converts spaces in the path to `\040`, which is how the kernel writes
+/// them in that file.
 const IS_MOUNTED: &str = concat!(
     r#"cd -P "$1" || exit 1; grep -qF " $(pwd -P | sed 's/ /\\040/g') " /proc/mounts || "#,
     r#"{ echo "$1 is not a mountpoint"; exit 1; }"#

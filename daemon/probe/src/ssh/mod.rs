@@ -190,9 +190,10 @@ pub async fn run_script(
     if config.credential.is_some() {
         let login = crate::credential_lookup::find_credential(logins, config.credential.as_ref())?;
         user = user.or(Some(&login.user));
-        // Pass the key on standard input, because ssh closes every other inherited file. ssh
-        // reopens the file and reads it from the start. Seek to the end, so that the key is not
-        // forwarded to the device as input.
+        // Pass the private key as an in-memory file on standard input, because ssh closes every
+        // other inherited file descriptor. ssh also forwards its standard input to the device, so
+        // seek to the end of the file to leave nothing to forward. ssh can still read the key,
+        // because opening `/dev/stdin` for `-i` starts at offset 0.
         let mut key = subprocess::create_memory_file(&format!(
             "{}\n",
             login.secret.trim().replace('\r', "")

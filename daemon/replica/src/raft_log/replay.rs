@@ -76,8 +76,11 @@ impl RaftLogReplayState {
 
     fn apply_entry(&mut self, entry: RaftLogEntry) -> bool {
         if entry.index <= self.floor.index {
-            // This entry replaces an entry in a segment that compaction has deleted, so a snapshot
-            // already covers it. Make the replayed log begin after this entry.
+            // This record has an index at or before the start of the replayed log (`floor`), so it
+            // overwrote an entry in an older segment. Compaction has deleted that segment, which
+            // means that a snapshot covers this index. An overwrite also invalidates all later
+            // entries. Discard the entries replayed so far, and make the log begin after this
+            // entry.
             self.floor = entry.position();
             self.entries.clear();
             return entry.index > 0;

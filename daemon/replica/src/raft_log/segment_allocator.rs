@@ -47,9 +47,9 @@ pub(crate) struct RaftSegmentAllocator {
     segment_bytes: u64,
     spares: Vec<String>,
     filling: Option<PartlyZeroedSegmentFile>,
-    /// Prepared segments, in sequence order. Startup may find two of them. This happens if a crash
-    /// tore the first record (the link record) of one segment when the next segment was already
-    /// preallocated.
+    /// Preallocated segments that hold no records yet, in sequence order. There is normally at most
+    /// one. Startup finds two if a crash tore the first record of a segment, which leaves that
+    /// segment empty, after the next segment had been preallocated.
     ready: VecDeque<PreallocatedRaftSegment>,
     next_sequence: u64,
 }
@@ -75,8 +75,8 @@ impl RaftSegmentAllocator {
         self.ready.push_back(prepared);
     }
 
-    /// Takes over the spare files found at startup. Keeps complete ones up to the limit, and
-    /// removes the rest.
+    /// Takes over the unused segment files (`spare-…`) found at startup. Keeps up to `SPARES_MAX`
+    /// files of full segment size for reuse, and deletes the rest.
     pub(crate) fn adopt_spare_files<D: Disk>(
         &mut self,
         disk: &mut D,

@@ -1,7 +1,7 @@
 //! The bytes of a log segment: two head sectors, then records chained by their checksums.
 //!
-//! Pure encoding and decoding; no file is touched here. [`super`] writes these bytes, `scan` reads
-//! them. All numbers are little endian.
+//! Pure encoding and decoding; no file is touched here. [`super`] writes these bytes, and
+//! `segment_scan` reads them. All numbers are little endian.
 //!
 //! ```text
 //! 0      head A   magic 8 | format 4 | recycled 4 | generation 8 | sequence 8 | stamp 8 |
@@ -94,8 +94,9 @@ pub(crate) enum RaftLogRecordKind {
     Reset,
     /// The first record of a segment, which links it to the previous segment.
     Link,
-    /// The first record after the log is opened. Its nonce changes the checksum chain, so that a
-    /// discarded tail cannot become valid again.
+    /// The first record after the log is opened. It contains a random number, on which the
+    /// checksums of all later records depend. Leftover records of a torn tail that recovery
+    /// discarded can therefore never pass the checksum test again.
     Opened,
 }
 
@@ -219,9 +220,9 @@ pub(crate) struct RaftSegmentLinkRecord {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
-    /// A random number that makes each write of a link record different. Otherwise, rewriting a
-    /// torn link record would reproduce its checksum, and the discarded records after it would
-    /// become valid again.
+    /// A random number that gives each write of this record a different checksum. Each record's
+    /// checksum depends on that of the previous record. If a torn link record were rewritten with
+    /// the same bytes, the discarded records after it would therefore become valid again.
     pub nonce: u64,
     /// The hard state at the start of the segment, so that recovery does not need the older
     /// segments.

@@ -249,7 +249,8 @@ impl RaftLogScanResult {
         }
         let last = self.segments.iter().rposition(|found| found.linked).unwrap_or(0);
         for found in self.segments.iter().skip(last) {
-            // Old records in a recycled segment cannot be distinguished from a torn tail.
+            // Skip a recycled segment. Its file is not zeroed for reuse, so the bytes after the
+            // last valid record may be old records instead of a torn write.
             if found.head.recycled {
                 continue;
             }

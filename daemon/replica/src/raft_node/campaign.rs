@@ -20,8 +20,9 @@ impl RaftNode {
         self.elections += u64::from(campaigns && raft.election_elapsed == 0);
     }
 
-    /// Whether a leader's snapshot has replaced the log and is not applied yet. A campaign would
-    /// then make raft search dropped entries for conf changes, and panic.
+    /// Whether a leader's snapshot has replaced the log and is not applied yet. The node must not
+    /// campaign during that time. Before a campaign, raft searches the unapplied entries for conf
+    /// changes, and it would panic because the snapshot has removed those entries from the log.
     pub(super) fn is_installing_snapshot(&self) -> bool {
         self.raw.raft.raft_log.applied < self.installed_index
     }

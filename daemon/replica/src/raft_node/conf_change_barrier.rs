@@ -1,6 +1,7 @@
 //! Decides when committed entries may be applied. A conf change is applied only once the commit
-//! index that covers it is on disk. Otherwise a voter that removed its only peer and then crashed
-//! would have no node from which to learn that commit index again.
+//! index that covers it is on disk. Otherwise a voter could apply the removal of its only peer,
+//! crash, and restart without knowing that the removal was committed. It would then need a vote
+//! from the removed peer, and could never elect a leader again.
 
 use super::{RaftNode, RaftNodeOutput, memory_storage};
 use crate::log_types::{RaftLogEntry, RaftLogEntryKind};

@@ -102,10 +102,10 @@ pub enum RaftNodeInput {
     /// Sets whether this node may become leader. The daemon forbids it while the node lacks job
     /// history records that the cluster has acknowledged.
     Electable(bool),
-    /// Sets how far this node's election priority is above the default. The node denies its vote to
-    /// a candidate with a lower priority, unless the candidate has more log entries. So this node
-    /// wins the election if such candidates cannot reach a majority without its vote. The priority
-    /// has no effect while the node is not electable.
+    /// Sets this node's election priority, where 0 is the default. The node denies its vote to a
+    /// candidate with a lower priority, unless the candidate has more log entries. Such a candidate
+    /// can then win only if it reaches a majority without this node's vote. The priority has no
+    /// effect while this node is barred from leading by `Electable(false)`.
     Priority(u32),
 }
 

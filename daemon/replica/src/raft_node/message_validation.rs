@@ -70,15 +70,17 @@ pub(super) fn validate_message(
     Ok(())
 }
 
-/// Returns the first index at which a leader's append conflicts with a locally committed entry.
-/// Raft would keep its own entry and silently reject all later appends.
+/// Returns the first index at which a leader's append conflicts with an entry that this node has
+/// committed. Raft does not report such a conflict itself. It would keep the local entry and
+/// silently reject all later appends.
 pub(super) fn find_conflict_with_committed(
     append: &Message,
     log: &RaftLog<impl Storage>,
 ) -> Option<u64> {
     let entries = append.get_entries().iter().map(|entry| (entry.index, entry.term));
     let claims = [(append.index, append.log_term)].into_iter().chain(entries);
-    // The term of an entry that was compacted away reads as 0.
+    // Ignore a term of 0 on either side. Raft returns 0 for an entry that was compacted away, so
+    // the real term is unknown and cannot be compared.
     let differs = |(index, term): &(u64, u64)| {
         *term != 0 && log.term(*index).is_ok_and(|own| own != 0 && own != *term)
     };

@@ -12,9 +12,9 @@ impl RaftNode {
         if self.raw.raft.term != self.role.term {
             self.new_term_batch = Some(self.batch_count + 1);
         }
-        // 1. A leader sends its messages in parallel with its own write, unless its term is not
-        // durable yet. A sole voter becomes leader before its term is durable, and after a crash
-        // could lead the same term again with different entries.
+        // 1. A leader sends its messages in parallel with its own log write, but only once its term
+        // is on disk. A sole voter becomes leader before that. If it sent entries and then crashed,
+        // it would forget the term, and could lead the same term again with different entries.
         let at_once = ready.take_messages().into_iter();
         let mut deferred: Vec<_> = at_once.map(|message| OutgoingRaftMessage { message }).collect();
         if self.new_term_batch.is_none() {
@@ -39,8 +39,9 @@ impl RaftNode {
         }
         let committed = ready.take_committed_entries();
         if committed.iter().any(memory_storage::is_conf_change) {
-            // Sync the batch, so that the conf change's commit index is durable. A voter that
-            // removes its only peer would have no one to learn that index from after a crash.
+            // Sync the batch, so that the commit index that covers the conf change survives a
+            // crash. A node can normally learn a lost commit index from its peers, but not if this
+            // change removes its only peer.
             batch.must_sync = true;
         }
         let read_states = ready.take_read_states();

@@ -9,8 +9,9 @@ pub struct RaftNodeSettings {
     pub raft_id: u64,
     /// Minimum number of ticks without a leader before an election.
     pub election_tick: usize,
-    /// Extra ticks before this node's first election. The value should differ between nodes. For
-    /// later elections, the extra ticks are derived from `run_nonce`.
+    /// The jitter, in ticks, that is added to this node's first election timeout. It should differ
+    /// between nodes, to avoid split votes. The jitter for later elections is derived from the
+    /// random number `run_nonce`.
     pub election_extra: usize,
     /// Ticks between heartbeats.
     pub heartbeat_tick: usize,

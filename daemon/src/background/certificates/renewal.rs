@@ -34,7 +34,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// no master yet.
 const FAST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FAST_RETRIES: u32 = 30;
-/// Number of polls between logged warnings, which amounts to one day.
+/// The renewal loop logs its certificate warnings once in this many iterations, which is about once
+/// a day.
 const WARN_EVERY: u32 = 2880;
 /// Maximum number of host names in a certificate, in addition to the node's configured address.
 const HOSTS_MAX: usize = 8;
@@ -63,7 +64,8 @@ pub enum NodeCertRenewalError {
     /// No cluster member has the requester's key.
     #[error("the request was not made with the node's own key")]
     NotAMember,
-    /// The wall clock is suspect, so the validity dates could be wrong.
+    /// This node's wall clock is suspected to be wrong, so a new certificate could get wrong
+    /// validity dates.
     #[error("the wall clock of this node is suspect: put it right, or accept it with clock_accept")]
     ClockSuspect,
     /// The wall clock is earlier than the start of the CA certificate's validity.
@@ -195,9 +197,9 @@ fn ensure_clock_trusted(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     }
 }
 
-/// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
-/// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
-/// corrected.
+/// Fails if `now` is before the start of the CA certificate's validity. Such a time proves that
+/// this node's clock is behind, as after a boot without an RTC battery. A certificate that is dated
+/// by this clock could already be expired when the clock is corrected.
 fn ensure_not_before_ca_validity(
     authority: &CertSummary,
     now: Time,
@@ -209,8 +211,8 @@ fn ensure_not_before_ca_validity(
 }
 
 /// Issues a certificate for a member, which covers the requested hosts and the member's configured
-/// address. Only the master signs, so this is the only place that checks the member's key against
-/// the replicated state.
+/// address. Runs on the master. The key in the signing request must match the key hash that the
+/// replicated state has for that member.
 ///
 /// # Errors
 /// [`NodeCertRenewalError`]: this node cannot sign, or the key differs from the member's key in the

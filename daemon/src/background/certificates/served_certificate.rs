@@ -29,7 +29,8 @@ pub enum ClientListenerTlsLoadError {
     /// A file could not be read.
     #[error("the node's certificates cannot be read")]
     Read(#[source] ca::CaError),
-    /// The stored private key cannot be opened with this node's keys.
+    /// The certificate's private key, which is stored encrypted, cannot be decrypted with the
+    /// cluster keys that this node has.
     #[error("the private key of the certificate in ssl cannot be opened")]
     Open(#[source] crate::local::keys::KeyManagementError),
     /// The TLS library rejects the certificates.
@@ -78,8 +79,9 @@ pub fn select_certificate(
         .and_then(config_tree::sealed_ciphertext)
         .map(|text| decrypt_private_key(keys, text))
     {
-        // A node that was offline during a key rotation must still start, or it could never fetch
-        // the new key.
+        // This node lacks the cluster key that encrypts the certificate's private key, because it
+        // was offline during a key rotation. Serve the node's own certificate instead of failing.
+        // The node must be able to start, or it could never fetch the missing key.
         Some(Err(ClientListenerTlsLoadError::Open(KeyManagementError::UnknownKey(number)))) => {
             let shown = "the node's own certificate is shown";
             tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
@@ -112,7 +114,8 @@ fn decrypt_private_key(
     sealed: &str,
 ) -> Result<Secret<String>, ClientListenerTlsLoadError> {
     let opened = keys.cluster.open(sealed).map_err(ClientListenerTlsLoadError::Open)?;
-    // The encrypted value is canonical JSON, so the string has quotes.
+    // The private key was encrypted as a JSON string, so parse the decrypted bytes to remove the
+    // quotes and escapes.
     let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
     Ok(Secret::new(text))
 }
@@ -349,7 +352,9 @@ pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
     let stored =
         |name| state.config.get_by_segments(&["ssl"]).and_then(|ssl| ssl.string_field(name));
     let has_site_certificate = stored("certificate").is_some();
-    // Check the CA first. Node certificates cannot be renewed while it is not valid yet.
+    // Warn only about the first certificate that is not valid yet, and check the CA's first. While
+    // the CA certificate is not valid yet, renewing a node certificate fails, so a warning about
+    // the node certificate would hide the cause.
     let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
         let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
         (begins > now).then(|| not_yet_valid_warning(name, begins, has_site_certificate))

@@ -119,8 +119,8 @@ fn write_bucket_directory_copy(
     }
     let staged = folder.stage_copy(engine.file_store.open(&digest)?)?;
     let _guard = lock(&FOLDER_LOCK);
-    // Install the copy only if the file is still listed with this content. Any change has queued
-    // the path again.
+    // Install the copy only if the replicated state still lists the file with this content. If the
+    // file has changed meanwhile, that change has queued the path for another sync.
     if expected_digest_and_size(engine, path) == Some(content) {
         folder.rename_staged_copy(&staged, path)?;
         engine.file_store.verified.mark_intact(&target, &digest);
@@ -157,9 +157,9 @@ async fn fetch_or_remove_file(
     updated.await.map_err(io::Error::from).flatten().map_err(FileReplicationError::Write)
 }
 
-/// Fetches, copies or removes the bucket file at `path`, if the path is queued or its last sync
-/// failed. The future must not be cancelled, because it has by then taken the path out of the
-/// queue.
+/// Fetches, copies or removes the bucket file at `path`, if the path is queued for syncing or its
+/// last sync failed. The returned future must not be cancelled. It takes the path out of the queue
+/// before doing the work, so a cancellation would leave the file neither synced nor queued.
 pub async fn sync_path(engine: Arc<Engine>, path: Arc<str>) {
     let _permit = engine.pending_files.paths.acquire(&path).await;
     let is_pending = {

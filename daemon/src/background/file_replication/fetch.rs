@@ -72,9 +72,9 @@ pub async fn has_all_files(engine: &Engine) -> bool {
     check.await.unwrap_or(false)
 }
 
-/// Returns whether this node's copy of a file is intact, and hands `permit` back. The blocking
-/// thread holds `permit` and any `LONG_HASHES` permit, because the check keeps running if the
-/// caller is cancelled.
+/// Returns whether this node's copy of a file is intact, together with the caller's concurrency
+/// permit `permit`. The check runs on a blocking thread, which continues even if the caller is
+/// cancelled. That thread therefore holds `permit`, and any `LONG_HASHES` permit, until it is done.
 async fn verify_local_file(
     engine: &Engine,
     content: FileDigestAndSize,

@@ -12,11 +12,13 @@ use tiebeam_core::{ConfigTree, State};
 use tiebeam_devices::firmware::image::images_from_config;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// The time for which an unreferenced file stays. It exceeds the duration of any import or upload.
+/// The time for which a stored file is kept although the replicated state does not reference it. An
+/// import or upload stores its file before adding the reference, so this time exceeds the duration
+/// of any import or upload.
 const GRACE: Duration = Duration::from_secs(2 * 3600);
-/// The shorter time for which an unreferenced file is kept on a nearly full disk. Such a node
-/// accepts no new files, so only an upload that was almost complete can still need an unreferenced
-/// file.
+/// The shorter time for which a stored file without a reference in the replicated state is kept on
+/// a nearly full disk. The delay protects uploads that have stored their file but not yet added the
+/// reference. It can be short here, because a node with a nearly full disk accepts no new files.
 const GRACE_ON_FULL_DISK: Duration = Duration::from_secs(600);
 
 /// The current configuration, and those that running jobs began with.
@@ -36,8 +38,9 @@ fn referenced_digests(state: &State) -> Vec<FileDigest> {
     digests
 }
 
-/// Deletes unused plug-in versions, and the working directories of archived jobs. All versions are
-/// kept while any job's working directory exists, because that job may still be running.
+/// Deletes unused plug-in versions, and the working directories of jobs that have moved to the
+/// history. No version is deleted while any job's working directory exists, because that job may
+/// still be running one of the versions.
 fn remove_unused_plugins(engine: &Engine) -> std::io::Result<()> {
     let folder = engine
         .settings

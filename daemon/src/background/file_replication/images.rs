@@ -43,8 +43,9 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
         if !engine.cluster.is_caught_up() {
             continue;
         }
-        // Fetch the archives of installed plug-ins too. The bucket sync does not fetch an archive
-        // that has been deleted from its bucket.
+        // Fetch the archives of installed plug-ins too. They normally arrive with the other bucket
+        // files, but a plug-in can stay installed after its archive has been deleted from the
+        // bucket. The bucket sync then no longer fetches it.
         for archive in tiebeam_core::plugins::plugin_archives(&engine.applied.state().config) {
             if let Err(error) =
                 fetch::fetch_file_if_missing(&engine, archive, FILE_ROUTE, None).await

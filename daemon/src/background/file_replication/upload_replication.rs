@@ -32,8 +32,9 @@ pub struct UploadQuorumError {
     pub has_full_disk: bool,
 }
 
-/// A request that a member answers after it has applied `job` and synced the bucket file `path` to
-/// its disk.
+/// Asks a member to update its copy of the bucket file `path`. The member first waits until it has
+/// applied the change that `job` made to the replicated state, and answers once its copy is up to
+/// date.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BucketFileSyncRequest {
     pub path: String,
@@ -93,8 +94,9 @@ pub async fn store_on_majority(
     Ok(())
 }
 
-/// Waits until this node has applied the request's job, and then syncs the request's path to disk.
-/// A node that is still catching up returns at once, and syncs the path later.
+/// Waits until this node has applied the job that changed a bucket file, and then updates the local
+/// copy of that file. A node that is still catching up with the raft log returns at once, and
+/// updates the copy later.
 pub async fn sync_path_once_job_applied(engine: &Arc<Engine>, request: &BucketFileSyncRequest) {
     if !engine.cluster.is_caught_up() {
         return;

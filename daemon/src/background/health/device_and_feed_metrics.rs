@@ -9,8 +9,9 @@ use tiebeam_core::device_action::DAY_US;
 use tiebeam_proto::Outcome;
 
 const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
-/// The device states that count as down. `partly` is not one of them, because such a device still
-/// responds, and it is the best state that a device with only a BMC can reach.
+/// The device states that count as down. The state `partly` (partly up) does not count, because
+/// such a device still responds. A device that has only a BMC never reaches a better state than
+/// `partly`.
 const DOWN_STATES: [&str; 3] = ["off", "hung", "unknown"];
 
 pub(super) fn add_master_only_gauges(engine: &Engine, gauges: &mut LabelledGauges) {
@@ -25,7 +26,8 @@ pub(super) fn add_master_only_gauges(engine: &Engine, gauges: &mut LabelledGauge
     add_feed_gauges(engine, &state, gauges);
 }
 
-/// The number of devices that a user or a job holds.
+/// The number of devices on which a user or a job has placed a hold, which is the field `held` in
+/// the device's configuration.
 pub(super) fn held_device_count(state: &State) -> u64 {
     let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
     let entries = devices.into_iter().flat_map(|devices| devices.iter());

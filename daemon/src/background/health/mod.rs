@@ -301,16 +301,19 @@ pub fn describe_history_gap(from: u64, to: u64, only_voter: bool) -> String {
 /// The history cannot be read at all.
 pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     let chain = engine.applied.state().chain;
-    // Wait until the history is on disk up to the newest record in the replicated state, so that
-    // the last link of the hash chain over record digests can be checked.
+    // Wait until the newest history record that the replicated state knows is on disk. The
+    // verification compares the hash chain on disk with the final hash in that state, so it needs
+    // that record.
     let _ = engine.history_thread.wait_until_durable(chain.index);
     let mut report = engine.history.verify(expected_digest_chain_bounds(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
     report.add_gaps_at_range_ends(chain.floor_index, report.to);
-    // Read the state again, because more records of read-only jobs may have been pruned during the
-    // verification.
+    // Records of read-only jobs may be pruned only below the index `reads_below`, and the next call
+    // reports any that were pruned at or above it. Read that index from the latest state, because
+    // it may have risen during the verification. With the old value, correctly pruned records would
+    // be reported.
     let reads_below = engine.applied.state().chain.reads_below;
     report.report_premature_pruning(engine.history.folder(), reads_below);
     let mut problems: Vec<Value> = report
@@ -344,8 +347,9 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     }))
 }
 
-/// The bounds and head that the history's hash chain over record digests must have, according to
-/// the replicated state.
+/// The values that the replicated state expects of the history's digest chain: the indexes of its
+/// first and last record, and its initial and final hash. This hash chain covers each record's
+/// digest instead of its content, so it stays verifiable after records are pruned.
 pub fn expected_digest_chain_bounds(chain: &HistoryChainEnds) -> HistoryDigestChainBounds {
     let HistoryDigestChainHead { first, begin, head } = chain.proof;
     HistoryDigestChainBounds { first, begin, last: chain.index, head }

@@ -93,9 +93,10 @@ fn job_records_in_period(history: &History, from: Time, to: Time) -> String {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
                 let facts = HistoryRecordIndexFields::from_json(&record.canonical);
-                // A master's clock may have been behind, so log order is not always time order, and
-                // one old record does not end the scan. A record without a time was written by a
-                // later daemon version, and counts as recent.
+                // The scan goes backwards, and stops only after many consecutive records that ended
+                // before the requested period. One such record is not enough, because the master
+                // that wrote it may have had a slow clock. A record without a readable end time was
+                // written by a later daemon version, and counts as recent.
                 let is_near = facts.ended == 0 || facts.ended >= from.0;
                 let line = String::from_utf8_lossy(&record.canonical).into_owned();
                 ((is_near && facts.begun <= to.0).then_some(line), is_near)

@@ -68,8 +68,8 @@ pub fn lacks_earlier_key(engine: &Engine) -> bool {
 pub async fn fetch_earlier_key(engine: Arc<Engine>) {
     let number = engine.keys.cluster.missing_key_number();
     let fetched = request_cluster_keys(&engine, number).await;
-    // Discard any newer keys in the response. A node may use a new key only after the replicated
-    // state marks it as active.
+    // Keep only the cluster keys up to the requested `number`. The response may also contain newer
+    // keys, which this node must not use until the replicated state marks them as active.
     let Some(earlier) = fetched.and_then(|keys| keys.keys_up_to(number)) else {
         return tokio::time::sleep(RETRY_DELAY).await;
     };
@@ -149,8 +149,9 @@ pub async fn advance_key_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
     let shared_key = &state.shared_key;
-    // Activate the pending key locally first. The replicated state may have just marked that key as
-    // active, and creating another key would overwrite it on disk.
+    // Before creating a key, activate on this node the key from the previous rotation. The
+    // replicated state may have just marked that key as active while this node still stores it as
+    // pending. A new pending key would then overwrite it on disk.
     activate_cluster_key_if_due(engine, shared_key);
     let has_key = shared_key.number == 0
         || shared_key.used

@@ -79,7 +79,8 @@ enum HistoryBatchRejection {
 
 enum HistoryBackfillBatchOutcome {
     Stored,
-    /// The gap changed while the batch was being fetched.
+    /// The range of records that the local history lacks changed while the batch was being fetched,
+    /// so the batch was not stored.
     Stale,
     Refused(HistoryBatchRejection),
     /// The batch could not be stored locally.

@@ -1,9 +1,10 @@
-//! The membership loop. Every node reports to the master and fetches what it lacks. The master
-//! marks nodes as joined, and promotes those that have caught up.
+//! The membership loop. Every node reports its progress to the master, and fetches the CA key and
+//! the shared encryption keys that it lacks. The master marks new nodes as joined, and promotes
+//! learners that have caught up.
 //!
-//! Every decision is derived from State and the members' reports, so a new master continues where
-//! the old one stopped. One loop checks everything after each relevant change. Slow work is a
-//! `MembershipLoopBackgroundTask`, and runs in its own tokio task.
+//! Every decision is derived from the replicated state and the members' reports, so a new master
+//! continues where the old one stopped. One loop checks everything after each relevant change. Slow
+//! work is a `MembershipLoopBackgroundTask`, and runs in its own tokio task.
 
 use super::cluster_key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
@@ -70,8 +71,9 @@ pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
 }
 
 /// Makes the apply thread send this member's progress report to the master after every batch of
-/// applied entries. Client calls wait for that report, and waking another thread to send it would
-/// add latency.
+/// applied entries. The master answers a client only once the online members have reported applying
+/// its change. Waking another thread to send the report would therefore add latency to client
+/// calls.
 pub fn install_progress_report_hook(engine: &Arc<Engine>) {
     let weak = Arc::downgrade(engine);
     engine.applied.set_batch_callback(Box::new(move || {
@@ -81,8 +83,9 @@ pub fn install_progress_report_hook(engine: &Arc<Engine>) {
     }));
 }
 
-/// On the leader, periodically sends each member's durable history range to all members and to the
-/// local raft thread. A log prefix is compacted only once a majority has its records.
+/// On the leader, periodically reports which range of job history records each member has on disk.
+/// The report goes to all members and to the local raft thread. Raft needs it, because log entries
+/// may be compacted only after a majority has stored the history records that they produced.
 pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThreadMessage>) {
     loop {
         if engine.role.borrow().leads {
@@ -98,9 +101,10 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThre
     }
 }
 
-/// Keeps the counter `jobs_waiting` raised while this node applies log entries. The writer of job
-/// files defers its work while the counter is above zero. That work thus yields to jobs on every
-/// member, and not only on the one that receives the calls.
+/// Postpones the writing of YAML job files while this node is busy applying log entries. The
+/// function adds one to the counter `jobs_waiting` during that time, and the writer of job files
+/// defers its work while the counter is above zero. Running jobs thus take priority over that
+/// writer on every member, and not only on the member that receives the client calls.
 pub async fn defer_job_files_while_applying(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.watch_applied_index();
     loop {
@@ -248,9 +252,11 @@ impl MembershipReconciler {
     }
 }
 
-/// Converts a node's affinity (its preference as master) to a raft election priority. The default
-/// affinity maps to 0, so a member that has not learned the affinities yet does not block an
-/// election.
+/// Converts a node's affinity (its configured priority as master) to a raft election priority. The
+/// default affinity of 1 maps to 0, which is also the priority of a member that has not learned the
+/// affinities yet. If the default mapped to a higher value, the other members would refuse to vote
+/// for such a member. Raft denies its vote to a candidate with a lower priority than its own,
+/// unless the candidate has more log entries.
 fn raft_priority(state: &State, node: u32) -> u32 {
     u32::try_from(master_affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
@@ -262,11 +268,12 @@ fn is_electable(state: &State, node: u32, is_complete: bool) -> bool {
 }
 
 /// Finds a successor for this master when a voter refuses its connections. Such a voter was offline
-/// when this node joined and does not know this node, but may know a member that joined earlier.
-/// Returns `None` if no voter refuses, or if no such earlier member is available.
+/// when this node joined, so its outdated member list lacks this node. A member that joined earlier
+/// may be on that list, and could bring the voter up to date as leader. Returns `None` if no voter
+/// refuses, or if no such earlier member is available.
 ///
-/// Voters cannot simply accept every certificate of the cluster, because that would admit removed
-/// members.
+/// Voters cannot simply accept every certificate from the cluster's CA, because that would admit
+/// removed members.
 fn successor_if_membership_denied(
     state: &State,
     own: u64,
@@ -405,7 +412,9 @@ fn is_membership_step_due(engine: &Engine) -> bool {
     engine.is_master() && has_step()
 }
 
-/// Proposes the next membership step, or else a higher feature level. Runs on the master.
+/// Proposes the next due membership change, such as the promotion of a learner. If none is due,
+/// proposes to raise the cluster's feature level, which enables behaviour that all members'
+/// versions support. Runs on the master.
 async fn propose_next_membership_change(engine: Arc<Engine>) {
     let state = engine.applied.state();
     if let Some(step) = next_membership_step(&engine.cluster, &state) {
@@ -439,8 +448,9 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
     }
 }
 
-/// Finds the first member that reports a supported feature level other than the one in State, and
-/// returns the `AutomaticMemberStatusChange::Supports` change that stores the reported level.
+/// Finds the first member whose reported feature level (the newest behaviour that its version
+/// supports) differs from the level that the replicated state has for it. Returns the
+/// `AutomaticMemberStatusChange::Supports` change that stores the reported level.
 fn next_member_feature_level_change(
     cluster: &ClusterHandle,
     state: &State,

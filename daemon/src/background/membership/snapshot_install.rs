@@ -1,12 +1,12 @@
 //! Downloads the snapshot that the leader offered, verifies it, and installs it by a rename.
 //!
-//! The newest offer wins. A failed download is resumed from any member that responds, for as long
-//! as the offer is current. Raft is notified only when the snapshot is complete, and continues with
-//! its log until then. If no member has the snapshot, the download is abandoned and the leader
-//! offers another one.
+//! A newer offer replaces an older one. A failed download is resumed from any member that responds,
+//! for as long as the offer is current. Raft is notified only when the snapshot is complete, and
+//! continues with its log until then. If no member has the snapshot, the download is abandoned and
+//! the leader offers another one.
 //!
-//! The file is verified once, when it is complete. A digest per piece would only avoid fetching
-//! good pieces again.
+//! The file is verified once, when it is complete. Verifying each chunk on arrival would be no
+//! safer, and would only save downloading the intact chunks of a corrupt file again.
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
@@ -42,7 +42,8 @@ const PARTIAL_PREFIX: &str = "fetched-";
 struct UnavailableSnapshotTimer(Option<(RaftLogPosition, Instant)>);
 
 impl UnavailableSnapshotTimer {
-    /// Records that no member supplied a piece. Returns whether the download should be abandoned.
+    /// Records that no member could supply the next chunk of the snapshot. Returns whether the
+    /// download should be abandoned.
     fn record_failure(
         &mut self,
         position: RaftLogPosition,
@@ -120,8 +121,9 @@ pub async fn run_snapshot_downloader(
                 tracing::warn!(index = position.index, why, "the snapshot is not here yet");
                 let timeout = cluster.election_timeout();
                 match error {
-                    // Keep the leader's snapshot offer, because the local write error would affect
-                    // any other snapshot too.
+                    // Writing to the local disk failed, so retry the same snapshot after a delay.
+                    // Asking the leader for another snapshot would not help, because writing that
+                    // one would fail too.
                     SnapshotInstallError::Write(..) => DISK_ERROR_DELAY,
                     SnapshotInstallError::Remote(_)
                         if !stall.record_failure(position, Instant::now(), timeout) =>

@@ -183,7 +183,8 @@ impl NotificationDestination {
         let before = file.metadata().await?.len();
         let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
         if written.is_err() {
-            // Truncate the partial line, so that the retry does not append to it.
+            // The write failed, so remove any part of the line that reached the file. The retry
+            // would otherwise append the whole line to that fragment.
             file.set_len(before).await?;
         }
         written.and(file.sync_data().await)

@@ -13,8 +13,8 @@ const GONE_PAUSE: Duration = Duration::from_secs(3600);
 /// A receiver cannot silence a feed for longer than this with one `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 const BODY_CHARS_SHOWN: usize = 120;
-/// The minimum length of a word that `body_excerpt` redacts for occurring in the private text.
-/// Shorter words would match by chance.
+/// `body_excerpt` redacts the words of a response body that also occur in the request, but only
+/// those of at least this length. Shorter words would match by chance.
 const HIDDEN_WORD_BYTES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

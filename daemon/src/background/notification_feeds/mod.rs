@@ -58,8 +58,9 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         let feeds = Vec::from_iter(feeds.map(|(name, entry)| (name.to_string(), entry.revision())));
         for (name, current) in feeds {
             let NotificationFeedWorker { sent, task } = running.entry(name.clone()).or_default();
-            // Restart a sender whose feed has changed or whose task has ended. Senders format user
-            // input, so a panic in one must not stop the whole node.
+            // Restart a feed's sender task if the feed's configuration has changed or the task has
+            // ended. A panicked sender is restarted too, instead of stopping the node. Senders
+            // format text that users supply, and no such text may bring the node down.
             let outdated =
                 task.take_if(|(revision, work)| *revision != current || work.is_finished());
             if let Some((_, work)) = outdated {
@@ -129,14 +130,16 @@ async fn deliver_next_records(
         Some(receiver) => receiver,
         None => receiver.insert(NotificationDestination::from_config(engine, name)?),
     };
-    // Get the history's gaps before reading it. The read skips gaps, and a gap that is filled right
-    // after the read would go unnoticed.
+    // Get the ranges of records that this node's history lacks (gaps) before reading the records.
+    // The read silently skips missing records. If the gaps were queried afterwards, one could have
+    // been filled in between, and the feed would never notice that it had skipped those records.
     let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
     let read = tokio::task::spawn_blocking(move || history.records_in_range(from, to))
         .await
         .map_err(|error| error.to_string())?;
     let mut records = read.map_err(|error| report::chain(&error))?;
-    // Get the retention floor after the read, so that pruning during the read is noticed.
+    // Get the index of the oldest retained record only after reading the history, so that records
+    // that were deleted during the read are noticed.
     let floor = engine.applied.state().chain.floor_index;
     let pruned = (from < floor).then(|| (from, floor - 1));
     let gap = pruned.or(gaps.into_iter().find(|(_, last)| *last >= from));
@@ -163,9 +166,9 @@ async fn deliver_next_records(
             break;
         }
         if let Some(message) = notification_for_record(engine, &receiver.feed.what, &archived) {
-            // Move the cursor to just before this record, because a delivery error names record
-            // `sent + 1` as the one to skip. The indexes may have gaps where the records of read
-            // jobs were pruned.
+            // Move the cursor to just before this record. If the delivery fails, the error tells
+            // the operator how to skip record `sent + 1`, which must be this record. The cursor may
+            // be further back, because pruned records of read jobs leave holes in the numbering.
             sent.store(archived.link.index - 1, Relaxed);
             receiver.deliver(&message).await?;
         }

@@ -22,7 +22,8 @@ pub struct FeedNotification {
     /// The start of the one-line summary, before any list of devices or config paths.
     #[serde(skip)]
     title_start: String,
-    /// The devices or paths of a job, and the words that follow them in the summary.
+    /// The rest of the one-line summary after `title_start`: first the list of the job's devices or
+    /// config paths, then the text that follows that list.
     #[serde(skip)]
     subject_and_title_end: Option<(String, String)>,
 }
@@ -35,7 +36,8 @@ impl FeedNotification {
         title: &str,
     ) -> FeedNotification {
         let cluster = &engine.applied.state().cluster.name;
-        // A restored cluster reuses record numbers, so the id includes the incarnation.
+        // A cluster that was restored from a backup reuses record numbers. To stay unique, the
+        // message id includes the cluster's incarnation number, which rises with each restore.
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
@@ -97,8 +99,9 @@ impl FeedNotification {
         }
     }
 
-    /// Builds the notification that records were deleted before this feed could send them. The
-    /// message id is the index of the last deleted record, which no other message can use.
+    /// Builds the notification that history records were deleted before this feed could send them.
+    /// Its message id is the index of the last deleted record. Ordinary notifications use their
+    /// record's index as the id, but that record is never sent, so the id stays unique.
     pub fn for_deleted_records(engine: &Engine, from: u64, to: u64) -> FeedNotification {
         let title = format!("records {from} to {to} were deleted before this feed sent them");
         FeedNotification::new(

@@ -105,8 +105,8 @@ async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut BlobRepairSc
     let sorted = tokio::task::spawn_blocking(move || delete_unreferenced_blobs(&sorter)).await;
     let own = sorted.unwrap_or_default();
     let requests = online_peers(engine).into_iter().map(|member| async move {
-        // Omit a member that does not respond. An empty list for it would make all its copies count
-        // as missing.
+        // Leave a member that does not respond out of the result. Treating its list of blobs as
+        // empty would make all its copies count as lost.
         Some((member, request_blob_list(&engine.cluster, member).await.ok()?))
     });
     let lists: BTreeMap<u64, BTreeSet<String>> =
@@ -229,9 +229,10 @@ fn is_unreferenced(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     let gone = |job: &String| {
         is_job_archived(&state, job) && matches!(engine.archived_job_record(job), Ok(None))
     };
-    // The older referencing jobs are summarized as one record index, which must be below the
-    // retention floor. Of the remaining jobs, check the newest first, because its record is the
-    // most likely to still exist.
+    // A blob with many references lists only some jobs by id. For the others it stores an upper
+    // bound on their history record indexes, and their records are gone once the oldest retained
+    // record is above that bound. Of the listed jobs, check the newest first, because its record is
+    // the most likely to still exist.
     let folded_are_gone = refs.collapsed_up_to_record() < state.chain.floor_index.max(1);
     !refs.is_empty() && folded_are_gone && refs.job_ids().iter().rev().all(gone)
 }

@@ -173,8 +173,9 @@ pub(super) async fn request_replica(
     result.is_ok()
 }
 
-/// Shortens the list of jobs that reference a blob, once it exceeds `NAMED_MAX`. The ids of
-/// archived jobs are replaced by one history index that covers all their records.
+/// Shortens the list of jobs that reference a stored command output (blob), once the list exceeds
+/// `NAMED_MAX`. The ids of jobs that have moved to the history are replaced by one number, an upper
+/// bound on the indexes of their history records.
 fn compact_blob_refs(
     engine: &Engine,
     digest: &str,
@@ -183,14 +184,14 @@ fn compact_blob_refs(
     if all.job_ids().len() <= NAMED_MAX {
         return Ok(());
     }
-    // Take the newest record index from the replicated state. That index covers all archived jobs,
-    // even if this node has not written their records yet.
+    // Take the upper bound on the record indexes from the replicated state, not from this node's
+    // history files. The files may not contain the records of the newest finished jobs yet.
     let state = engine.applied.state();
     engine.host.blobs().compact_refs(digest, |job| is_job_archived(&state, job), state.chain.index)
 }
 
-/// Fetches a blob from the member that asked this node to store a copy. The fetch continues after
-/// that member has timed out, so that the member's retry succeeds.
+/// Fetches a blob from the member that asked this node to store a copy. The fetch continues even if
+/// that member stops waiting, so that the copy is already here when the member asks again.
 ///
 /// # Errors
 /// The blob could not be fetched or stored.
@@ -275,8 +276,8 @@ pub async fn read_full_output(
 }
 
 /// Returns up to [`PIECE_BYTES`] of a command's output, starting at byte `from`, and whether that
-/// is the last piece. If the record holds the exact and complete output, the piece comes from
-/// there.
+/// is the last piece. If the job record contains the complete, unaltered output, the piece is read
+/// from the record instead of from a separate file.
 ///
 /// # Errors
 /// No reachable member has the output.
@@ -297,8 +298,9 @@ pub async fn read_output_chunk(
         return Ok((piece.to_vec(), piece.len() == rest.len()));
     };
     if from == 0 {
-        // Pieces are not verified individually, so delete a corrupt local copy before reading the
-        // first one.
+        // Before serving the first piece, verify this node's copy of the output, and delete it if
+        // it is corrupt. The digest covers only the whole output, so corruption cannot be detected
+        // piece by piece.
         delete_blob_if_corrupt(engine, digest).await;
     }
     for member in members_to_ask_for_output(engine, command) {
@@ -384,8 +386,8 @@ pub fn is_job_archived(state: &State, job: &str) -> bool {
     is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
-/// Whether every job id and history record index in `refs` has already been issued according to
-/// `state`.
+/// Whether `refs`, the references to a stored command output, names only job ids and history record
+/// indexes that the cluster has already assigned according to `state`.
 pub fn are_blob_refs_already_issued(state: &State, refs: &JobsReferencingBlob) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);

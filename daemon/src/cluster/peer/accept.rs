@@ -1,8 +1,8 @@
-//! Accepts peer connections from the `front` listener, and serves them as frame streams or as
-//! requests.
+//! Accepts peer connections from the listener that clients and peers share (`front`), and serves
+//! each as a stream of raft frames or as HTTP/2 requests.
 //!
-//! Peers have their own handshake permits and connection limit, so that a flood of clients cannot
-//! lock a member out. A refused peer sees only a TLS alert or a close. The reason is logged.
+//! Peers have their own limits on concurrent handshakes and connections, so that a flood of clients
+//! cannot lock a member out. A refused peer sees only a TLS alert or a close. The reason is logged.
 
 use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
 use super::connection_state::PeerLink;
@@ -147,7 +147,8 @@ async fn accept_handshake(
     Ok(AcceptedPeerConnection { stream, link, purpose: theirs.purpose })
 }
 
-/// Serves an accepted connection until it ends or its connection slot is revoked.
+/// Serves an accepted connection until it ends, a newer connection from the same member replaces
+/// it, or the member is removed.
 async fn serve_peer_connection(
     shared: Arc<PeerConnectionManagerState>,
     entered: AcceptedPeerConnection,

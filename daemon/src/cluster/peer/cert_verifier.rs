@@ -1,10 +1,11 @@
 //! Authenticates a peer by its certificate, inside the TLS handshake.
 //!
 //! The certificate must chain to the cluster's CA, and its URI must name a node of this cluster.
-//! That node must be a member with the same incarnation and key hash. A dialer also requires the
-//! member that it dialled. An invalid validity period is only reported, because a clock that is
-//! years off must not exclude a node permanently. A verifier serves one handshake and stores its
-//! verdict for the log.
+//! That node must be a current member. The certificate's key hash and incarnation number, which
+//! rises each time a node id rejoins, must match that member's. On an outgoing connection, the peer
+//! must also be the member that was dialled. A certificate outside its validity period is reported
+//! but accepted, because a clock that is years off must not exclude a node permanently. A verifier
+//! serves one handshake and stores its verdict for the log.
 
 use super::connection_state::is_same_key_hash;
 use super::tls::PeerTlsMaterial;
@@ -163,7 +164,8 @@ impl PeerCertVerifier {
     }
 }
 
-/// Builds the raft id of a node. Returns `None` if the incarnation does not fit into 16 bits.
+/// Builds a member's raft id from its node id and its incarnation, the number of times that this
+/// node id has joined. Returns `None` if the incarnation does not fit into 16 bits.
 fn raft_id(node: u32, incarnation: u32) -> Option<u64> {
     u16::try_from(incarnation).ok().map(|incarnation| RaftId::new(node, incarnation).0)
 }
@@ -221,7 +223,8 @@ impl ServerCertVerifier for PeerCertVerifier {
 
 impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A peer has only one certificate, so it needs no hints to choose one.
+        // Send no list of acceptable CA names. A peer has only one certificate, so it does not need
+        // the list to choose one.
         &[]
     }
 

@@ -63,7 +63,8 @@ pub struct IncomingPeerConnectionRegistration {
     pub close: CancellationToken,
 }
 
-/// Whether two hashes name the same key, ignoring their prefixes.
+/// Whether two hex hashes of a public key are equal, ignoring case and an optional `sha256:`
+/// prefix.
 pub fn is_same_key_hash(one: &str, other: &str) -> bool {
     let bare = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_ascii_lowercase();
     bare(one) == bare(other)
@@ -98,7 +99,8 @@ impl PeerLink {
         self.id.raft_id == member.raft_id && is_same_key_hash(&self.key_hash, &member.key_hash)
     }
 
-    /// Updates the peer's address from the directory. Open connections are not affected.
+    /// Sets the peer's address to the one in the current member list. Open connections are not
+    /// affected.
     pub fn set_address(&self, address: String) {
         if **self.address.load() != address {
             self.address.store(Arc::new(address));

@@ -1,7 +1,8 @@
-//! Connects to a member: TCP, mutual TLS, then the greeting.
+//! Connects to a member: TCP, mutual TLS, then the exchange of a four-byte preamble (greeting) with
+//! the connection's purpose and the protocol version.
 //!
-//! Each step has a timeout. The member's address from the peer directory is tried first, then the
-//! addresses that worked most recently. Frame streams and HTTP/2 requests each dial and own their
+//! Each step has a timeout. The member's configured address is tried first, then the addresses that
+//! worked most recently. Raft's frame streams and HTTP/2 requests each dial and own their
 //! connections.
 
 use super::PeerConnectionManagerState;

@@ -129,7 +129,8 @@ where
     let mut batch = Vec::new();
     let mut discard = [0; 64];
     loop {
-        // The select is biased, so that a busy writer cannot starve the ticks and reads.
+        // With `biased`, the keepalive timer and the socket read are polled first, so that a steady
+        // flow of outgoing frames cannot starve them.
         tokio::select! {
             biased;
             _ = ticks.tick() => {
@@ -266,8 +267,9 @@ fn deliver_complete_frames(
     Ok(())
 }
 
-/// The keepalive timer. It does not catch up on missed ticks, so that a pause of this process is
-/// not counted as the peer's silence.
+/// Creates the keepalive timer, which does not catch up on missed ticks. A stream counts as dead
+/// after several ticks without received data. If the missed ticks fired in a burst after a pause of
+/// this process, a healthy stream would be declared dead.
 fn keepalive_timer() -> Interval {
     let mut ticks = tokio::time::interval(KEEPALIVE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

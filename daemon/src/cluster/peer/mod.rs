@@ -87,8 +87,9 @@ impl PeerId {
     }
 }
 
-/// Provides the current members, as this node knows them. Handshakes and [`Peers::refresh`] call
-/// these methods, so they must not block. A peer that is not listed is refused.
+/// Provides the current members, as this node knows them. Handshakes and
+/// [`PeerConnectionManager::refresh`] call these methods, so they must not block. A peer that is
+/// not listed is refused.
 pub trait PeerMembershipSource: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
@@ -102,8 +103,8 @@ pub trait PeerMessageHandler: Send + Sync + 'static {
     /// return quickly, because it runs on the thread that reads all members' sockets.
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes);
     /// Reports that frames to this member are being dropped, because its stream is down or its
-    /// outbox is full. Called once per outage, possibly inside [`Peers::send`], so it must neither
-    /// block nor send.
+    /// outbox is full. Called once per outage, possibly inside [`PeerConnectionManager::send`], so
+    /// it must neither block nor send.
     fn on_unreachable(&self, peer: u64);
     /// Handles a request from a member.
     fn on_request(
@@ -202,8 +203,9 @@ impl Peers {
         self.enqueue(to, kind, frame, PeerFrameOutbox::put)
     }
 
-    /// Like [`Peers::send`], but if another frame was announced as upcoming, this frame is delayed
-    /// so that both are written together.
+    /// Like [`PeerConnectionManager::send`], but if
+    /// [`PeerConnectionManager::announce_upcoming_frame`] has promised another frame for this
+    /// member, this frame waits for it. Both frames then go out in one write.
     pub fn send_batched(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
         self.enqueue(to, kind, frame, PeerFrameOutbox::put_batched)
     }
@@ -260,8 +262,8 @@ impl Peers {
         request_transport::send(&self.0, &link, request).await
     }
 
-    /// Applies changes of the directory: dials new members, and closes all connections to and from
-    /// removed ones. Cheap if nothing changed.
+    /// Reads the member list from the `PeerMembershipSource` again, dials new members, and closes
+    /// all connections to and from removed ones. The call is cheap if nothing changed.
     pub fn refresh(&self) {
         self.0.refresh_links();
     }
@@ -301,7 +303,8 @@ impl Peers {
         deniers
     }
 
-    /// The wire format from a member's last greeting. See [`FORMAT`].
+    /// The version number of the message format that a member stated when it last connected. See
+    /// [`FORMAT`].
     pub fn wire_format(&self, peer: u64) -> Option<u16> {
         self.0.links.load().get(&peer)?.wire_format()
     }

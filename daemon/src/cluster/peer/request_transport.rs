@@ -26,9 +26,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The interval and the timeout of HTTP/2 pings.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
-/// The limit of concurrent requests from one member. It is twice the number of client calls that
-/// may wait on a node, because each forwarded call occupies one request. Requests beyond the limit
-/// would queue at the sending member, and delay its reports of command results.
+/// The limit of concurrent requests from one member. Each client call that the member forwards
+/// occupies one request for as long as the call waits for its job. The limit is twice the number of
+/// calls that may wait on a node, which leaves room for other requests. Without that room, the
+/// member's reports of command results would queue behind the waiting calls.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
 /// HTTP/2 flow-control windows. A stream's window holds one snapshot chunk, and the connection's
 /// holds several.
@@ -113,7 +114,8 @@ pub async fn send(
         let source = failed.into_error();
         match unsent {
             Some(returned) if std::mem::take(&mut can_retry) => {
-                // hyper returned the request unsent, because its connection was closing.
+                // The connection was closing, so hyper handed the request back without sending it.
+                // Retry it once on a new connection.
                 request = returned;
                 discard_connection_if_broken(link, &sender).await;
             }

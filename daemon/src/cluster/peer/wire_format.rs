@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// This version's format number for frames and requests. A member with another number is accepted,
 /// so that a cluster can be upgraded node by node. Code that extends the format must check
-/// [`super::Peers::wire_format`] first.
+/// [`super::PeerConnectionManager::wire_format`] first.
 pub const FORMAT: u16 = 1;
 /// The version of the greeting and header layout. A peer with another version is refused.
 pub const VERSION: u8 = 1;

@@ -80,8 +80,9 @@ impl ClusterKeyRingHandle {
         ClusterKeyRingHandle::generate_with_key_number(1)
     }
 
-    /// Returns these keys plus a new key, which encrypts all new values. Rotation is needed because
-    /// a removed node still has the old key.
+    /// Returns these keys plus a new key, which encrypts all new values. A node that was removed
+    /// from the cluster still has the old keys, and the new key keeps it from decrypting later
+    /// secrets.
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
@@ -176,8 +177,8 @@ impl ClusterKeyRingHandle {
         ClusterKeyRingHandle::from_keys(keys).ok_or(malformed("no key in it, or too many"))
     }
 
-    /// The number of an earlier key that `open` needed and that is still missing, or 0 if there is
-    /// none.
+    /// The number of an older cluster key that a decryption (`open`) needed and that this node
+    /// still lacks, or 0 if there is none.
     pub fn missing_key_number(&self) -> u32 {
         let missed = self.1.load(Relaxed);
         let ring = self.0.load();
@@ -283,8 +284,8 @@ impl ClusterKeyRingHandle {
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
         let mac = oldest.map(|key| {
             let mut mac = hmac::Context::with_key(key);
-            // The same key also derives commitment salts. This prefix ensures that the HMAC input
-            // of a digest never equals that of a salt.
+            // The same HMAC key also derives the salts for the hashes of secrets in job records.
+            // This prefix ensures that the HMAC input of a digest never equals that of a salt.
             mac.update(b"digest\0");
             mac.update(plain);
             mac.sign()
@@ -302,10 +303,12 @@ impl ClusterKeyRingHandle {
         Ok(format!("{}.{}", self.newest_key_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
-    /// Derives a one-time secret (join token, first password), which is never stored.
+    /// Derives a one-time secret, such as a join token or a first password, from a cluster key. The
+    /// secret is never stored, and is derived again whenever it is needed.
     ///
-    /// The nonce comes from [`ClusterKeyRingHandle::generate_nonce`] and names the key, so that a
-    /// rotation does not change a secret that was already handed out.
+    /// `nonce` comes from [`ClusterKeyRingHandle::generate_nonce`] and includes the number of the
+    /// cluster key to use. The same nonce therefore gives the same secret even after a key
+    /// rotation.
     ///
     /// # Errors
     /// The nonce is malformed, or this node lacks its key.
@@ -318,8 +321,8 @@ impl ClusterKeyRingHandle {
         let number = nonce.split_once('.').and_then(|(number, _)| parse_canonical_u32(number));
         let number = number.ok_or(KeyManagementError::Sealed("its nonce names no key"))?;
         let mut mac = hmac::Context::with_key(&self.0.load().key(number)?.token);
-        // Domain separation: a bearer token's MAC input begins with `tb1.`, and this input never
-        // does.
+        // The same HMAC key also signs bearer tokens. A token's MAC input begins with `tb1.` and
+        // this input never does, so a one-time secret can never serve as a token's MAC.
         for part in ["one-time secret", purpose, id, nonce] {
             mac.update(&(part.len() as u64).to_be_bytes());
             mac.update(part.as_bytes());

@@ -249,8 +249,8 @@ impl NodeKeys {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the number of the cluster key `named` if this node has a key with the same number
-    /// and fingerprint, otherwise 0.
+    /// Checks whether this node has the cluster key that `named` identifies by its version number
+    /// and fingerprint. Returns that number if so, otherwise 0.
     pub fn key_number_if_present(&self, named: &ClusterKeyStatus) -> u32 {
         let has_key = |keys: &ClusterKeyRingHandle| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)

@@ -2,7 +2,7 @@
 //! reloads it.
 //!
 //! The commented file, the environment variable names and the reload are all derived from this
-//! table. A test checks that it matches [`super::Settings`].
+//! table. A test checks that it matches [`super::NodeSettings`].
 
 /// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,8 +20,8 @@ use tiebeam_proto::yaml::{self, Content, Node, YamlError};
 
 /// The prefix of the environment variables.
 pub const PREFIX: &str = "TIEBEAMD_";
-/// The variable that `tiebeamd dev` sets for its nodes. It selects the development defaults for
-/// `exec`.
+/// The variable that `tiebeamd dev` sets for the nodes of its local development cluster. It selects
+/// other defaults for the settings section `exec`, which lists the programs that jobs may run.
 pub const DEV: &str = "TIEBEAMD_DEV";
 /// systemd sets this variable for a unit with `CacheDirectory=`.
 const CACHE_DIRECTORY: &str = "CACHE_DIRECTORY";

@@ -20,7 +20,7 @@ pub struct SettingsReloadOutcome {
 pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> SettingsReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
-    // Serializing `Settings` to JSON cannot fail.
+    // Serializing `NodeSettings` to JSON cannot fail.
     let old_json = serde_json::to_value(old).unwrap_or_default();
     let mut json = serde_json::to_value(new).unwrap_or_default();
     for key in KEYS {

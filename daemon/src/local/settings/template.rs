@@ -30,8 +30,8 @@ pub fn render_settings_file(settings: &Settings) -> String {
     let is_set = |key: &NodeSettingDeclaration| value(&now, key) != value(&default, key);
     let mut text = HEAD.to_owned();
     let mut section = "";
-    // Leave `peer.listen` out of the template. Its only valid value is `null`, which is accepted
-    // because older files contain it.
+    // Leave the setting `peer.listen` out of the generated file, because its only valid value is
+    // `null`. The key exists only so that older settings files, which contain it, still load.
     for key in KEYS.iter().filter(|key| key.path != "peer.listen") {
         let (own, name) = key.path.split_once('.').unwrap_or(("", key.path));
         if own != section {

@@ -284,8 +284,8 @@ impl ClusterBackupArchiveWriter {
 }
 
 /// Gives the temporary file its final name, without replacing a file that has appeared at that path
-/// meanwhile. Only a hard link gives that guarantee, so a plain rename is the fallback on file
-/// systems without links.
+/// meanwhile. A hard link is used, because creating one fails if the target exists. On file systems
+/// without hard links, this falls back to a plain rename, which would replace such a file.
 fn rename_no_replace(temporary: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(temporary, path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {

@@ -112,7 +112,8 @@ pub struct BackupReport {
     pub files_left_out: usize,
 }
 
-/// State at one index, with the matching history files.
+/// The data that a backup is made from: the replicated state at one raft log index, and the history
+/// files that belong to that state.
 struct BackupSourceData {
     replayed: OfflineLogReplayResult,
     pieces: Vec<HistoryBackupFile>,
@@ -163,9 +164,9 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
     Ok(BackupReport { manifest, digest, bytes, left_out, files_left_out })
 }
 
-/// Loads the cluster's keys and encrypts them with the passphrase. The keys are read after `state`,
-/// so they can decrypt every secret in it. They include a newly rotated key that this node has
-/// stored but not yet activated.
+/// Loads the cluster's keys and encrypts them with the passphrase. A key rotation only adds keys,
+/// so keys that are loaded after `state` was read can decrypt every secret in `state`. If `state`
+/// names a new key that this node has stored but does not use yet, that key is included.
 fn load_and_encrypt_keys(
     data: &Path,
     passphrase: &Secret<String>,
@@ -308,7 +309,8 @@ fn add_command_outputs(
     for name in names {
         let path = folder.join(&name);
         let file = match File::open(&path) {
-            // The blob's job was removed from the history in the meantime.
+            // The output file was deleted after the directory was listed, because the job that
+            // produced it was removed from the history.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             file => file.map_err(failed(&path))?,
         };

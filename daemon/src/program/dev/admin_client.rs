@@ -156,7 +156,8 @@ impl DevClusterAdminClient {
     }
 }
 
-/// A master that loses its leadership answers before the job has ended.
+/// Whether the response says that the job has not ended yet. A master responds this way if it loses
+/// leadership while the job runs.
 fn is_unfinished(body: &[u8]) -> bool {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     answer["result"]["result_code"] == UNFINISHED

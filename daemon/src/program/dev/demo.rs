@@ -13,7 +13,8 @@ use tiebeamd_store::durable_file;
 
 /// The environment variable that holds the URL of the demo's mock chat server.
 pub const CHAT_VARIABLE: &str = "TIEBEAM_DEMO_CHAT";
-/// Seconds between two polls of a BMC. The default of 30 would make an update take minutes.
+/// The seconds between two polls of a simulated BMC. With the default of 30 seconds, a firmware
+/// update in the demo would take minutes.
 const POLL_S: f64 = 0.5;
 const IMAGES_PORT: u16 = 20080;
 

@@ -157,8 +157,9 @@ impl DevClusterNodeProcess {
         console: Option<&std::path::Path>,
     ) -> Result<DevClusterNodeProcess, DevClusterError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
-            // A daemon already uses this data directory. If a second one were started, the old one
-            // would answer in its place, and both would write to the same log file.
+            // A daemon already runs on this data directory, so do not start a second one. The
+            // running daemon would answer the readiness check and hide that the new one failed to
+            // start. Both would also write to the same log file.
             return Err(DevClusterError::AlreadyRunning(data));
         }
         let mut options = std::fs::File::options();

@@ -1,8 +1,8 @@
-//! The new node's side of `tiebeamd join`. `pinned_https` connects to the cluster, and `enroll`
-//! sets up the data directory from the response.
+//! The new node's side of `tiebeamd join`. `pinned_https` connects to the cluster, and
+//! `join_command` sends the join request and sets up the data directory from the response.
 //!
-//! The token is sent only after the server has presented a certificate from the CA whose
-//! fingerprint is in the token.
+//! The join token contains the fingerprint of the cluster's CA. The token is sent only after the
+//! server has presented a certificate from that CA.
 
 pub mod enroll;
 pub mod pinned_https;

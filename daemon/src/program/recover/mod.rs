@@ -169,8 +169,8 @@ fn run_only_voter_recovery(
     let _lock = hardening::lock_data_dir(data).map_err(ClusterRecoveryError::Folder)?;
     let resumed = data.join(node_identity::RECOVERY_MARKER).exists();
     let offline = OfflineRaftStorage::read(data).map_err(ClusterRecoveryError::Replay)?;
-    // Replay only the log entries that are known to be committed, and check this node's membership
-    // in the resulting State.
+    // Check this node's membership in the State that results from the committed log entries alone.
+    // The entire log is replayed further below.
     let committed =
         offline.replay_committed(identity.raft_id()).map_err(ClusterRecoveryError::Replay)?.state;
     let role = committed.members.get(&identity.node_id).ok_or(ClusterRecoveryError::NoMember)?;
@@ -245,8 +245,9 @@ fn finish_recovery(
     Ok(ClusterRecoveryResult { identity, state })
 }
 
-/// Fails if the history is ahead of the log, which means that the log lost its tail. A resumed
-/// recovery skips the check, because the interrupted run may have added records.
+/// Fails if the job history has more records than replaying the raft log produces, which means that
+/// the log has lost its newest entries. A resumed recovery skips the check, because the interrupted
+/// run may have appended history records that have no log entry.
 fn check_history_against_log(
     data: &Path,
     replayed: &OfflineLogReplayResult,
@@ -352,10 +353,12 @@ fn build_recovery_params(
     })
 }
 
-/// Rewrites the end of the history to match the replayed state, appends the records of the
-/// recovery, and returns the new state. Only the records up to the snapshot from which the replay
-/// began are known to be durable. All later records are therefore written again, which also
-/// replaces those of an interrupted recovery.
+/// Rewrites the end of the job history to match the state that was replayed from the raft log,
+/// appends the records that document this recovery, and returns the new state.
+///
+/// The replay began at a snapshot, and only the history records up to that snapshot are known to be
+/// durable. All later records are therefore written again. This also replaces any records that an
+/// interrupted recovery has left.
 fn rewrite_history_tail(
     data: &Path,
     replayed: &OfflineLogReplayResult,
@@ -401,8 +404,9 @@ fn retention_floor_after_gaps(
     if last == replayed.from.index {
         return Ok(Some((last + 1, replayed.from.head)));
     }
-    // Read only the record's hash chain link, because the body of a read job's record may have been
-    // pruned.
+    // Only the hash that precedes the record is needed, so read the record's link in the hash chain
+    // and not its content. The content may have been deleted (pruned) if the record belongs to a
+    // read-only job.
     let links =
         history.records_with_links(last + 1, last + 1).map_err(ClusterRecoveryError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));

@@ -150,9 +150,10 @@ pub fn skip_entry(
     Ok(SkipRaftEntryOutcome::Replaced { digest, old_log })
 }
 
-/// Whether this node has already applied the entry at `index`. It has if the history contains more
-/// records than the earlier entries produce. Skipping an applied entry would make the replay
-/// contradict the history, and the node could never start again.
+/// Whether this node has already applied the log entry at `index`. The entry counts as applied if
+/// the history holds more records than a replay of the entries before `index` produces. An applied
+/// entry must not be skipped, because the log would then contradict the history, and the node could
+/// never start again.
 fn was_entry_applied(data: &Path, offline: &OfflineRaftStorage, index: u64, own: u64) -> bool {
     let before =
         offline.replay_committed_to(index - 1, own).map(|replayed| replayed.chain_head().index);

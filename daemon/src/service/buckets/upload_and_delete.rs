@@ -33,7 +33,8 @@ use tokio::sync::Semaphore;
 static UPLOADS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
 /// The number of uploaded bytes that are buffered for one disk write.
 const BATCH_BYTES: usize = 512 << 10;
-/// The time that an upload waits for an election before it is refused.
+/// The time that an upload waits for a master to be elected. If there is still no master, the
+/// upload is refused.
 const MASTER_WAIT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const JOB_ATTEMPTS_MAX: u32 = 3;
@@ -204,8 +205,10 @@ pub(super) async fn upload(
     let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
     Arc::make_mut(&mut call.facts).bytes = content.bytes;
     run_file_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
-        // The job may have failed because the bucket changed during the upload. Repeat the initial
-        // check, so that the client gets the specific HTTP status for that case.
+        // The `file_put` job may have failed because the bucket changed during the upload, for
+        // example because the bucket was deleted. Validate the upload against the current state
+        // again. If that fails, its error gives the client a more specific HTTP status than the
+        // job's error.
         let recheck = engine.applied.state().check_bucket_upload(path, content.bytes);
         recheck.err().map_or(error, file_put_error_to_http)
     })

@@ -108,7 +108,8 @@ async fn admit_joining_node(
         }
         verified => verified?,
     };
-    // Read everything that the response needs before changing anything.
+    // Load the CA certificate and key before adding the node to the cluster. If they were found
+    // missing afterwards, the node would be a member but could get no certificate.
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let ca = ca.map_err(|_| JoinRefusal::Unavailable("the CA certificate cannot be read"))?;
     let key = engine.keys.ca_private_key();
@@ -150,7 +151,8 @@ fn verify_join_request(
     let presented = ParsedJoinToken::parse(text.expose()).ok_or(JoinRefusal::Token)?;
     let state = engine.applied.state();
     let token = state.join_tokens.get(presented.id.as_str()).cloned();
-    // A hash is compared even for an unknown id, so that timing does not reveal which ids exist.
+    // Compare the token's secret with a hash even if the token's id is unknown, so that the
+    // response time does not reveal which token ids exist.
     let hash = token.as_ref().map_or("", |token| token.hash.as_str());
     let fits = presented.secret_matches_hash(hash);
     let token = token.filter(|token| fits && token.is_valid(engine.now_for_expiry()));

@@ -23,8 +23,9 @@ use tiebeamd_store::history::{
     HistoryError, HistorySearchPage, HistorySearchRequest, JobListingOptions, PAGE_RECORDS_MAX,
 };
 
-/// The longest time that a child job can outlive a stopped parent job, which equals the longest job
-/// deadline.
+/// The longest time for which a child job can keep running after its parent job has ended without
+/// success. A child job ends by its own deadline, so this value is the longest deadline that a job
+/// can have.
 const CHILD_OVERRUN_US: i64 = 7 * 86_400_000_000;
 
 pub(super) const JOB_HISTORY: RpcMethodDeclaration = RpcMethodDeclaration {

@@ -151,9 +151,9 @@ async fn job_exec(
         return result_to_json(result);
     }
     let _awaits = ApplyWaiterCountGuard::begin(&engine.cluster);
-    // Collect the warnings about numbers that were passed where strings are expected. This must
-    // happen before submission, because validation converts numbers in lists to strings and the job
-    // function then cannot detect them.
+    // Build a warning for each job parameter that has a number where a string is expected. This
+    // must happen here, on the raw parameters. Submitting the job converts such numbers to strings,
+    // so the job's own code cannot detect them.
     let declaration =
         tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
             .map(|job| &job.declaration);
@@ -189,7 +189,8 @@ async fn job_exec(
     result_to_json(answer)
 }
 
-/// The log index of a job's config change, if the change is not yet marked committed.
+/// The raft log index of a job's config change, if the job is still waiting for the members to
+/// apply that change. A job counts as committed only once that wait has ended.
 fn uncommitted_change_log_index(engine: &Engine, id: &str) -> Option<u64> {
     tiebeam_executor::change_propagation_wait::change_index_awaiting_members(
         &engine.applied.state(),
@@ -197,8 +198,9 @@ fn uncommitted_change_log_index(engine: &Engine, id: &str) -> Option<u64> {
     )
 }
 
-/// Waits until the config change of an ended job is committed, and returns the job's result. A node
-/// that loses leadership meanwhile cannot confirm the commit, and reports the job as unfinished.
+/// Waits until the members have applied the config change of an ended job, or the wait for them has
+/// timed out, and returns the job's result. If this node loses leadership meanwhile, it cannot
+/// track the members any more, and reports the job as unfinished.
 async fn wait_for_committed_result(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -209,8 +211,8 @@ async fn wait_for_committed_result(
         return answer;
     }
     let Some(index) = uncommitted_change_log_index(engine, &record.job) else {
-        // The change is already marked committed. Reload the record, which lists the nodes that did
-        // not apply it in time.
+        // The wait for the members to apply the change has already ended. Reload the job's record,
+        // which now lists the nodes that did not apply the change in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
             job_result_visibility::job_result_for_user(engine, call, &record)
@@ -226,7 +228,9 @@ async fn wait_for_committed_result(
     answer
 }
 
-/// Whether the config change of an ended job is committed. Also true if the job changed nothing.
+/// Whether the config change of an ended job counts as committed, which here means that the job
+/// need not wait any longer for the members to apply the change. Also true if the job changed
+/// nothing.
 fn is_change_committed(engine: &Engine, id: &str) -> bool {
     uncommitted_change_log_index(engine, id)
         .is_none_or(|index| engine.cluster.is_applied_cluster_wide(index))
@@ -246,8 +250,9 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
     Ok(json)
 }
 
-/// The owner key under which the results of the caller's unrecorded (volatile) reads are cached.
-/// The key distinguishes the account from a deleted account of the same name.
+/// The key that identifies the caller in the cache of results of read-only jobs that leave no
+/// history record (volatile reads). A new account gets a different key than a deleted account of
+/// the same name, so it cannot read that account's results.
 fn volatile_result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
     let user = caller_name(call);
     let created = tiebeam_core::user_name_reuse::account_creation_revision(
@@ -377,8 +382,9 @@ async fn job_info(
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
     if ended && uncommitted_change_log_index(&engine, id).is_some() {
-        // The job's caller was already told that the change is committed. Wait until the job is
-        // archived, so that the returned record also shows the change as committed.
+        // The client that started this job has already been told that the members applied the job's
+        // config change, but the job's record does not show that yet. Wait until the record is
+        // final and in the history, so that this response does not contradict the earlier one.
         wait_for_archived_record(&engine, id).await;
         record = job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?.0;
     }
@@ -473,7 +479,9 @@ async fn job_file(
         job_result_visibility::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     if ended {
-        // If the wait times out, the job's YAML file is returned without its hash chain link.
+        // Wait for the job's record to reach the history, because only then does the record get its
+        // hashes in the history's hash chain. After a timeout, the job's YAML file is returned
+        // without those hashes.
         wait_for_archived_record(&engine, id).await;
     }
     match a.value_at(1) {

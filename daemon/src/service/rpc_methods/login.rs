@@ -22,7 +22,8 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
 use tiebeamd_front::service_trait::{RequestCredentials, RpcCallContext, RpcMethodPlacement};
 use zeroize::Zeroizing;
 
-/// The limit on logouts per user and hour. It applies once the table of revoked tokens is half
+/// The maximum number of logouts per user and hour. Each logout adds a token to the replicated
+/// table of revoked tokens, whose size is limited. The maximum applies only once that table is half
 /// full.
 const LOGOUTS_PER_HOUR: usize = 100;
 
@@ -140,8 +141,9 @@ fn logout_limit_error() -> RpcError {
         .hint("this one is still good: a new password ends all of a user's tokens")
 }
 
-/// Whether a token is revoked or expired. Logout uses this to confirm its revocation, which has no
-/// effect if the table of revoked tokens is full.
+/// Whether a token is revoked or expired. A logout calls this to confirm that its token was really
+/// revoked. The replicated table of revoked tokens has a size limit, and ignores a revocation when
+/// it is full.
 fn is_revoked_or_expired(state: &State, claims: &BearerTokenClaims) -> bool {
     state.revoked.contains_key(claims.id.as_str()) || claims.expires_us <= state.clock_us
 }
@@ -203,8 +205,8 @@ fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
         Some(Outcome::Failed | Outcome::Timeout | Outcome::Cancelled | Outcome::Conflict) => {
             let why = record.result.result_desc.as_deref().unwrap_or("no password was set");
             let error = RpcError::new(ErrorCode::TooBusy, why);
-            // Mark the error as not retryable, because each automatic retry would add a job record
-            // to the history.
+            // Mark the error as not retryable. Each automatic retry by the client would run the job
+            // again and add another record to the history.
             Err(RpcError { retryable: false, ..error }.hint("the one-time secret is still good"))
         }
         _ => Err(invalid_login_error()),

@@ -124,8 +124,8 @@ pub(crate) async fn wait_until_caller_revoked(engine: &Engine, call: &RpcCallCon
 }
 
 /// Like [`wait_until_caller_revoked`], but also resolves soon after this node was removed from the
-/// cluster, or lost leadership because its disk hangs. Such a node gets no updates, so a blocking
-/// call would never end.
+/// cluster, or lost leadership because its disk hangs. Such a node applies no more log entries, so
+/// a call that waits for a job or an event would never end.
 pub(crate) async fn wait_until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
     let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
     let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;

@@ -81,9 +81,9 @@ fn issue_console_code(
     if call.has_api_token() {
         return Err(RpcError::new(ErrorCode::Forbidden, "an API token cannot open the console"));
     }
-    // The one-time code is valid only on this node, so the link must lead here. Use the cluster's
-    // public URL only if this call arrived through it, and otherwise this node's advertised
-    // address.
+    // The returned link contains a one-time code that only this node can redeem, so the link must
+    // lead to this node. The cluster's public URL is known to lead here only if this call arrived
+    // through it. In all other cases, use this node's advertised address.
     let host = call.facts.headers.get("host").map(|host| format!("https://{host}"));
     let called = host.as_deref().and_then(WebConsolePublicUrl::parse);
     let base = match WebConsolePublicUrl::from_config(&engine.applied.state().config) {

@@ -30,9 +30,9 @@ impl RaftThread {
         }
     }
 
-    /// Lets raft offer a member another snapshot, if the member still needs one. The member may
-    /// still be downloading the previous snapshot, so the log entries after that snapshot stay in
-    /// memory.
+    /// Lets raft offer a member another snapshot, if the member still needs one. The member stays
+    /// registered as waiting for a snapshot, because it may still be downloading the previous one.
+    /// That registration keeps the log entries that the member needs next in memory.
     pub(super) fn allow_snapshot_reoffer(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
         self.node.receive_input(RaftNodeInput::SnapshotSent { peer, delivered: false });

@@ -26,7 +26,7 @@ pub struct JobsReferencingBlob {
 }
 
 impl JobsReferencingBlob {
-    /// The references of a blob that belongs to a single job.
+    /// Creates a reference list that contains only `job`.
     pub fn for_job(job: &str) -> JobsReferencingBlob {
         JobsReferencingBlob { jobs: vec![job.to_owned()], records: 0 }
     }
@@ -59,8 +59,9 @@ impl JobsReferencingBlob {
         &self.jobs
     }
 
-    /// The history record index up to which any job may reference the blob, even if `job_ids` does
-    /// not list that job. Zero means that `job_ids` lists all referencing jobs.
+    /// The history record index that replaces the ids of older jobs when the list grows too long.
+    /// Any job whose record is at or below this index may reference the blob without being in
+    /// `job_ids`. Zero means that `job_ids` lists all referencing jobs.
     pub fn collapsed_up_to_record(&self) -> u64 {
         self.records
     }

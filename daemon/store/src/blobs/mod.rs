@@ -346,7 +346,8 @@ impl CommandOutputBlobStore {
             (one.dev(), one.ino()) == (other.dev(), other.ino())
         };
         let verified = file.metadata().map_err(io_error("look at", &path))?;
-        // An intact copy may have replaced the file in the meantime.
+        // The file was hashed without the lock, so an intact copy may have replaced it since.
+        // Delete the file only if it is still the one that was hashed.
         if !fs::metadata(&path).is_ok_and(|now| same(&now, &verified)) {
             return Ok(false);
         }

@@ -1,8 +1,9 @@
 //! Marker files that record the transfers of firmware images to BMCs.
 //!
-//! A transfer writes its own marker first and then checks for the `closed` marker. The code that
-//! closes a transfer writes `closed` first and then reads the other markers. At least one side
-//! therefore sees the other, and no lock is needed.
+//! The code that sends an image writes a progress marker, and then checks for the `closed` marker,
+//! which forbids further sending. The code that ends a transfer writes `closed`, and then reads the
+//! progress markers. If both run at once, at least one of them sees the other's marker, so no lock
+//! is needed.
 
 use super::{ContentAddressedFileStore, is_older_than, read_dir_ignoring_errors};
 use crate::durable_file::sync_folder_io;

@@ -37,8 +37,8 @@ pub struct ContentAddressedFileStore {
 pub struct FileStoreCommitReceipt {
     digest: String,
     is_new: bool,
-    /// The time of the commit. From then on, the file is kept for a grace period even if nothing
-    /// references it.
+    /// The time at which the file was moved into the store. Garbage collection spares the file for
+    /// a grace period from this time, even if nothing references it.
     time: SystemTime,
 }
 
@@ -116,9 +116,9 @@ impl ContentAddressedFileStore {
         self.rename_into_store(incoming.path(), incoming.digest())
     }
 
-    /// Deletes the file that the commit of `receipt` stored. The file is kept if it existed before
-    /// that commit, or if its grace period has been restarted since, because another job may need
-    /// it.
+    /// Reverts the `commit` call that returned `receipt`, by deleting the file that it added. The
+    /// file is kept if the store already had it before that call, or if someone has since committed
+    /// it again or postponed its garbage collection. In those cases another job may need the file.
     pub fn undo_commit(&self, receipt: &FileStoreCommitReceipt) -> io::Result<()> {
         let unreferenced = self.lock_gc_candidates();
         match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {

@@ -51,7 +51,8 @@ pub enum HistoryBackfillChainError {
     /// A record does not match its hash.
     #[error("record {0} has not its hash")]
     HashMismatch(u64),
-    /// A record is pruned although its content or digest is required.
+    /// The peer sent a record without its content (pruned), although the record is too new to be
+    /// pruned, or without the content's digest, although that digest must be kept.
     #[error("of record {0} there is only the hash")]
     Pruned(u64),
     /// Record 1 does not link to the genesis hash.
@@ -63,8 +64,9 @@ pub enum HistoryBackfillChainError {
 pub enum HistoryBackfillStoreOutcome {
     /// The batch was verified and stored.
     Stored { records: u64 },
-    /// The batch is not needed, because a newer gap has opened or the history's retention floor has
-    /// risen.
+    /// The batch was discarded, because it does not match the range of missing records that is to
+    /// be fetched next. That range changes if a newer gap opens in the history, or if the missing
+    /// records expire.
     NotWanted,
 }
 
@@ -101,10 +103,13 @@ impl HistoryWriterHandle {
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The range of history records to fetch next, which is the unfetched part of the newest gap.
-    /// `HistoryWriterHandle::backfill` accepts a batch that ends at the end of this range. Returns
-    /// `None` if nothing is missing. May block for up to a second, to finish work caused by a crash
-    /// or by a new retention floor.
+    /// The range of history records to fetch next from a peer: the part of the newest gap in the
+    /// history that has not been fetched yet. Returns `None` if nothing is missing. A gap is filled
+    /// from its newest record backwards, so `HistoryWriterHandle::backfill` accepts only a batch
+    /// that ends where this range ends.
+    ///
+    /// The call may block for up to a second, because it first installs or deletes fetched batches
+    /// that are left over after a crash or after old records have expired.
     ///
     /// # Errors
     /// An I/O error.
@@ -160,8 +165,9 @@ impl FetchedBackfillBatches {
         self.write_batch(&batch.0)?;
         if batch.first_index() == wanted.from || self.fetched_bytes() >= self.segment_bytes {
             self.install_segment()?;
-            // Wake the history thread, because the new segment may hold records of read jobs that
-            // are due for pruning.
+            // Wake the history thread, which deletes the content of expired records of read-only
+            // jobs. The segment that was just built from the fetched records may contain such
+            // records.
             let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
         }
         Ok(HistoryBackfillStoreOutcome::Stored {
@@ -170,9 +176,10 @@ impl FetchedBackfillBatches {
     }
 }
 
-/// Checks that the last record has the hash `anchor`, and that every record matches its own hash.
-/// Only records with an index below `reads_below` may be pruned. If `digests_from` is not 0, pruned
-/// records from that index on must still have their content digest.
+/// Checks that the batch's last record has the hash `anchor`, and that every record matches its own
+/// hash. A record may lack its content (be pruned) only if its index is below `reads_below`. If
+/// `digests_from` is not 0, pruned records from that index on must still have the digest of their
+/// content.
 fn verify_batch(
     block: &HistoryRecordBlock,
     anchor: &Hash,
@@ -266,8 +273,9 @@ impl FetchedBackfillBatches {
                         let anchor = oldest.previous;
                         return Ok(Some(MissingHistoryRange { from: gap.0, to, anchor }));
                     }
-                    // Install the fetched batches if they fill their gap, or if fetching moves on
-                    // to a newer gap.
+                    // Write the fetched batches into a history segment, because no more batches
+                    // will be added to them. Either they fill their gap in the history, or a newer
+                    // gap has opened. Only one gap is fetched at a time, the newest first.
                     Some(_) => self.install_segment()?,
                 }
                 continue;

@@ -19,8 +19,8 @@ pub struct HistoryBackupFile {
 }
 
 /// Opens the files that hold the records up to the index `upto`, which must be durable. The last
-/// file may hold a few more records, up to the end of a block. Code that reads the copies must
-/// therefore be told where the hash chain ends.
+/// file is copied in whole blocks, so the backup may hold a few records after `upto`. Code that
+/// reads the backup must therefore be given `upto`, and cannot infer it from the files.
 ///
 /// # Errors
 /// An I/O error, for example because retention deleted a segment in the meantime.

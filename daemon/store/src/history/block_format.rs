@@ -39,10 +39,12 @@ pub(super) const ZSTD_LEVEL: i32 = 1;
 /// The codec id of zstd, the only compression that the block format supports.
 const CODEC_ZSTD: u32 = 1;
 
-/// The length value that marks a pruned record.
+/// The value in a record's length field that marks the record as pruned: its content was deleted,
+/// and only its hash remains.
 const PRUNED: u32 = u32::MAX;
 
-/// The length value that marks a pruned record whose digest follows.
+/// The value in a record's length field that marks the record as pruned (its content was deleted),
+/// with the digest of the deleted content stored after the record's hash.
 const PRUNED_WITH_DIGEST: u32 = u32::MAX - 1;
 
 /// The size of the length and hash that precede each record inside a block.
@@ -111,8 +113,9 @@ impl HistoryBlockHeader {
         crc32c::crc32c_append(crc32c::crc32c(&self.to_bytes()[8..]), stored)
     }
 
-    /// Encodes this header for a copy of the block at `offset` in another file. The new header
-    /// declares that all bytes before `offset` are durable.
+    /// Encodes this header for a copy of the block that is written at `offset` in another file. A
+    /// header stores the offset up to which its file is known to be synced, and the new header sets
+    /// that field to `offset`.
     pub(super) fn encode_for_relocated_block(
         &self,
         offset: u64,
@@ -154,8 +157,9 @@ pub(super) struct HistoryRecordBlock {
 pub(super) enum FullOrPrunedRecord<'a> {
     /// The record's canonical JSON.
     Full(&'a [u8]),
-    /// A record whose content was deleted. The content's digest remains if the record is covered by
-    /// the second hash chain, which is computed over digests.
+    /// A record whose content was deleted, with the digest of that content if it was kept. The
+    /// digest is kept for records that belong to the history's hash chain over record digests, so
+    /// that this chain can still be verified.
     Pruned(Option<Hash>),
 }
 

@@ -237,9 +237,9 @@ fn encode_flags(facts: &HistoryRecordIndexFields) -> u8 {
         HistoryRecordType::Audit => 2,
         HistoryRecordType::Tree | HistoryRecordType::Other => 3,
     };
-    // The two bits for the job kind are unused in `Tree` and `Other` records, which are not jobs.
-    // These two record types have the same type code, so the bits tell them apart: 0 for `Tree` and
-    // 3 for `Other`.
+    // The record types `Tree` and `Other` share one type code. Neither is a job, so the two bits
+    // for the job kind are free, and are used to tell the types apart: 0 for `Tree` and 3 for
+    // `Other`.
     let kind = match facts.kind {
         _ if facts.subject == HistoryRecordType::Tree => 0,
         _ if facts.subject == HistoryRecordType::Other => 3,

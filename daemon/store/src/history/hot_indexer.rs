@@ -92,8 +92,10 @@ fn open_existing(
 }
 
 impl OpenedHotIndex {
-    /// Adds the records after index `applied` to the hot index, unless their segment is sealed. A
-    /// finished segment that the hot index does not fully cover is sealed immediately instead.
+    /// Adds the records after index `applied` to the hot index, the key-value index over the newest
+    /// history records. Segments that have their own index file (sealed segments) are skipped. If a
+    /// completely written segment has no such file and the hot index lacks some of its records, the
+    /// file is built now instead.
     fn catch_up_with_segments(
         &mut self,
         segments: &HistorySegmentWriter,
@@ -137,8 +139,10 @@ impl OpenedHotIndex {
         Ok(row.is_some() && self.from > 0 && self.from <= first)
     }
 
-    /// Initializes a hot index that is empty because all segments are sealed. Stores the newest
-    /// record as already indexed, and the next record as the first one that the hot index covers.
+    /// Initializes the two position markers of an empty hot index (the key-value index over the
+    /// newest history records). The index is empty because every segment has its own index file.
+    /// The newest record is therefore stored as already indexed, and the next record as the first
+    /// one that the hot index covers.
     fn init_watermarks(&mut self, segments: &HistorySegmentWriter) -> Result<(), HotIndexError> {
         let newest = segments.segment_set.segments().pop();
         let Some(segment) = newest.filter(|_| self.from == 0) else {
@@ -238,8 +242,9 @@ impl OpenedHotIndex {
     }
 }
 
-/// The positions in the hot index at which a record's index is stored: one for its job id and one
-/// for its revision, if it has them. Each position is part of a row that several records share.
+/// The places in the hot index that point to a history record: one under the record's job id and
+/// one under its config revision, if it has them. Each place is a slot in a key-value row that
+/// several records share.
 fn job_and_revision_slots(
     fields: &HistoryRecordIndexFields,
 ) -> impl Iterator<Item = HotIndexRowSlot> {

@@ -13,7 +13,8 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 const NOTE_BYTES_MAX: usize = 120;
 
 /// The placeholder name under which a record is indexed after its content was deleted (pruned).
-/// Without it, the record would be mistaken for an event.
+/// Pruned records and events both have the record type `Other`, so the index tells them apart by
+/// this name.
 const PRUNED: &str = "pruned";
 
 /// A job's id, `<node id>.<sequence>`.
@@ -52,7 +53,7 @@ pub enum HistoryRecordType {
     Job(JobId),
     /// A late addition (addendum) to the record of this finished job.
     Addendum(JobId),
-    /// An audit record about access.
+    /// An audit record, such as a login or a denied call.
     Audit,
     /// A full copy of the configuration at a revision.
     Tree,

@@ -1,10 +1,13 @@
 //! Reads the history by job, by record number, by revision or by range.
 //!
-//! Any thread may read while the writer appends. A lookup checks the queue, the hot index and the
-//! index files, in that order. A record enters the next stage before it leaves the previous one, so
-//! it is never missed. Callers enforce access rights, except in searches ([`super::search`]), where
-//! hidden records must not take up space on a page. This code serves requests, so it returns errors
-//! and never panics.
+//! Any thread may read while the writer appends. A new record passes through three places: the
+//! write queue, the key-value index over the newest records (hot index), and its segment's index
+//! file. A lookup checks them in that order. A record enters the next place before it leaves the
+//! previous one, so it is never missed.
+//!
+//! Callers enforce access rights. Searches ([`super::search`]) are the exception and filter by user
+//! themselves, so that records that the user may not see take up no space on a page. This code
+//! serves requests, so it returns errors and never panics.
 
 use super::HistoryError;
 use super::backfill::FetchedBackfillBatches;
@@ -36,8 +39,8 @@ use tiebeam_proto::time::Time;
 /// larger.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
-/// The overhead in bytes that is added to each record's JSON size when a page of hash chain links
-/// is checked against its size limit.
+/// The approximate size in bytes of a record's index and hashes. `records_with_links` adds it to
+/// each record's JSON size when it limits the size of its result.
 const LINK_BYTES: usize = 100;
 
 /// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
@@ -51,11 +54,13 @@ pub(super) struct HistorySharedState {
     /// The retention floor. Readers see no records below this index, even if they are still on
     /// disk.
     pub(super) floor: AtomicU64,
-    /// The history indexes below which records of read-only jobs are hidden, and below which they
-    /// may be removed from disk.
+    /// The record indexes that control the expiry of read-only jobs' records. Such records are
+    /// first hidden from readers, and their content is deleted from disk later. Each step has its
+    /// own bound.
     pub(super) reads: ReadJobPruneBounds,
-    /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
-    /// Earlier records may be missing.
+    /// The index and hash of the newest history record according to the last installed raft
+    /// snapshot, if the local history had to jump ahead to that record. Records up to that index
+    /// may be missing on this node.
     pub(super) skipped: Mutex<Option<Head>>,
     /// The record batches that were fetched from peers to fill a gap.
     pub(super) backfill: Mutex<FetchedBackfillBatches>,
@@ -69,7 +74,8 @@ pub struct RecordWithChainLink {
     pub link: ChainLink,
     /// The record's canonical JSON, or `None` if the record was pruned.
     pub canonical: Option<Arc<[u8]>>,
-    /// The digest of a pruned record, if the second hash chain covers the record.
+    /// The digest of the record's deleted content, if the record was pruned and belongs to the
+    /// history's hash chain over record digests.
     pub digest: Option<Hash>,
     /// For a pruned record, the earliest time at which it can have ended, in microseconds since
     /// 1970.
@@ -175,12 +181,14 @@ impl History {
                 return Ok(Some(index));
             }
         }
-        // No sealed segment has the job. If the hot index lookup failed, return that error, because
-        // a recent job would be only in the hot index.
+        // The job is in no segment's index file. Recent jobs are listed only in a separate index,
+        // the hot index. If the lookup there failed, the job may still exist, so return that error
+        // instead of `None`.
         hot_result
     }
 
-    /// The addenda that were appended after the job's record was final, oldest first.
+    /// Returns the job's addenda, oldest first. An addendum is a separate history record for a
+    /// result that arrived after the job's own record was final.
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.
@@ -323,8 +331,9 @@ impl History {
     }
 
     /// Returns all records from `from` to `to` with their hash chain links, oldest first, up to
-    /// about 1 MiB per call. A pruned record is returned with its link, and also with its content
-    /// if that content is only hidden and still stored.
+    /// about 1 MiB per call. Unlike other reads, this includes the expired (pruned) records of
+    /// read-only jobs. Such a record has its content only if that content has not been deleted from
+    /// disk yet.
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
@@ -347,8 +356,9 @@ impl History {
         Ok(links)
     }
 
-    /// The link that precedes record `index` in the second hash chain, which covers record digests.
-    /// Returns `None` if that chain does not reach the record, or if an earlier record is missing.
+    /// The value of the history's hash chain over record digests just before record `index`.
+    /// Returns `None` if that chain does not include the record, or if an earlier record is
+    /// missing.
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
@@ -414,8 +424,9 @@ impl History {
         next.into_iter().chain(pending).min().unwrap_or(u64::MAX)
     }
 
-    /// The first record of the second hash chain, which covers record digests, and the link before
-    /// that record. The index is 0 if there is no such chain.
+    /// The start of the history's hash chain over record digests: the index of the chain's first
+    /// record, and the hash that precedes that record. The index is 0 if the history has no such
+    /// chain.
     pub fn digest_chain_start(&self) -> (u64, Hash) {
         self.shared.reads.digest_chain_start()
     }
@@ -444,7 +455,9 @@ impl History {
         self.shared.gaps(floor)
     }
 
-    /// Reads a watermark stored by [`super::HistoryWriterHandle::set_watermark`].
+    /// Reads the progress marker (watermark) with this name, which is the index of the last history
+    /// record that the named task has handled. [`super::HistoryWriterHandle::set_watermark`] stores
+    /// it.
     ///
     /// # Errors
     /// Fails if the hot index fails.
@@ -453,8 +466,9 @@ impl History {
         value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
     }
 
-    /// Verifies the checksums, the order and both hash chains of all records written so far.
-    /// `proven` gives the expected start and end of the chain over record digests.
+    /// Verifies the checksums and the order of all records written so far, and the history's two
+    /// hash chains: one over whole records and one over record digests. `proven` gives the expected
+    /// start and end of the chain over digests.
     ///
     /// # Errors
     /// Fails on an I/O error. Corruption is listed in the report instead.

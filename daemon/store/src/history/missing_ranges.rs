@@ -13,8 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
 impl HistorySharedState {
-    /// The hash chain head to which the history last jumped, leaving a gap. Installing a snapshot
-    /// causes such a jump.
+    /// The index and hash of the record to which the local history last jumped ahead. The history
+    /// jumps when this node installs a raft snapshot that is newer than its last record, and the
+    /// records in between are then missing.
     fn last_skip_target_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -22,8 +23,10 @@ impl HistorySharedState {
     /// The records at index `floor` or later that this node lacks, as inclusive ranges, oldest
     /// first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
-        // Read the installed snapshot's chain head before the segment list. With the opposite
-        // order, a segment that is added between the two reads would look like a gap.
+        // Read `end`, the newest record of the last installed raft snapshot, before the segment
+        // list. Records up to `end` that no listed segment holds count as missing. With the
+        // opposite order, the list could lack a segment that was added between the two reads, and
+        // its records would be reported as missing.
         let end = self.last_skip_target_head().map_or(0, |head| head.index);
         let mut gaps = Vec::new();
         let mut next = floor;

@@ -147,7 +147,7 @@ pub enum HistoryError {
     /// The records that a peer sent do not fit the range that this node is missing.
     #[error("a parcel of records does not fit")]
     Mismatch(#[source] HistoryBackfillChainError),
-    /// The hot index failed.
+    /// An operation failed on the hot index, the database that indexes the newest history records.
     #[error("the hot index failed")]
     Index(#[source] HotIndexError),
     /// A filter is invalid.

@@ -52,8 +52,9 @@ pub(super) struct ReadJobPruneBounds {
     /// The index below which records of read jobs are hidden, as stored in the latest durable
     /// snapshot.
     durable_below: AtomicU64,
-    /// The highest record index that may be pruned. The hash chain lines of the records up to this
-    /// index are durably stored outside the history.
+    /// The highest record index that may be pruned. Up to this index, each record already has its
+    /// line in `chain.jsonl` on disk. Pruning must wait for that line, because the line takes the
+    /// job id from the record.
     released: AtomicU64,
     /// The start of the second hash chain, which covers record digests: the index of its first
     /// record, and the hash that precedes that record. The index is 0 if there is no such chain.
@@ -107,9 +108,9 @@ impl HistoryWriterHandle {
         }
     }
 
-    /// Allows the records of read jobs to be pruned up to record `index`. The caller must have
-    /// durably stored the hash chain lines of those records outside the history. Nothing is pruned
-    /// without this call.
+    /// Allows the records of read-only jobs to be pruned up to record `index`. Nothing is pruned
+    /// without this call. The caller must first have synced the lines of those records to
+    /// `chain.jsonl`, because a line takes its job id from the record.
     pub fn allow_read_job_pruning_up_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
             wake_writer(&self.shared);
@@ -136,12 +137,12 @@ pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
         && segment.index_file_if_sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
 
-/// Rewrites a sealed segment without its read records and replaces the original.
+/// Rewrites a sealed segment without the records of read-only jobs, and replaces the original.
 ///
 /// # Errors
 /// Fails on corruption or an I/O error, with `Interrupted` once `stop` is set, or with `WouldBlock`
-/// if readers never released the lock. The segment is then unchanged. If only installing the index
-/// file fails, the segment becomes unsealed and is sealed again.
+/// if readers never released the lock on the segment files. The segment is then unchanged. If only
+/// installing the index file fails, the segment becomes unsealed and is sealed again.
 pub(super) fn prune_segment(
     segment_set: &HistorySegmentSet,
     segment: &HistorySegment,
@@ -303,8 +304,9 @@ struct PrunedHistoryBlockBuilder {
 }
 
 impl PrunedHistoryBlockBuilder {
-    /// Adds a record, or only its hash if it is pruned. If `digests` is set, a newly pruned record
-    /// also leaves its digest.
+    /// Adds a record to the next block. The record of a read-only job is pruned, so that only its
+    /// hash chain link is added. If `digests` is set, the digest of the removed content is stored
+    /// too, so that the hash chain over record digests can still be verified.
     fn add(&mut self, stored: &HistoryBlockRecord<'_>, digests: bool) {
         if self.records.is_empty() {
             (self.first, self.previous) = (stored.index, stored.previous);
@@ -334,8 +336,9 @@ impl PrunedHistoryBlockBuilder {
         });
         let block = HistoryRecordBlock::from_records(self.first, self.previous, records);
         let offset = draft.read_lock_extent().bytes;
-        // The block header records the offset up to which the file is synced. Pass this block's own
-        // offset, because the temporary file is fully synced before it replaces the segment.
+        // A block's header states the offset up to which its file is synced. Declare everything
+        // before this block as synced. That is not true yet, but no reader sees this temporary file
+        // until it has been fully synced and renamed to replace the segment.
         let bytes = block
             .encode(offset, compressor)
             .map_err(HistoryError::io("compress for", &draft.path))?;
@@ -349,8 +352,8 @@ impl PrunedHistoryBlockBuilder {
     }
 }
 
-/// Copies the segment's records to the temporary file, reducing read records to their hashes, and
-/// syncs the file.
+/// Copies the segment's records to the temporary file, and syncs the file. The records of read-only
+/// jobs are replaced by their hashes.
 fn write_pruned_copy(
     old: &HistorySegment,
     draft: &HistorySegment,

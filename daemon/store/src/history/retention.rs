@@ -1,15 +1,15 @@
-//! Measures the history, finds the retention floor for a size limit, and drops the segments below
-//! that floor.
+//! Enforces the history's size limit by dropping the segments below the retention floor, the index
+//! of the oldest record to retain. This module measures the history and proposes a floor. The
+//! replicated state decides it.
 //!
-//! Only entire segments are dropped, oldest first. The newest is never dropped, because the next
-//! record links to its last one. Segments without an index file are dropped too, since they would
-//! otherwise block all later ones. A segment is removed from the list first, then its index file is
-//! deleted, then the segment file. If a crash leaves the segment file behind, the next run rebuilds
-//! its index file and drops it again.
+//! Only entire segments are dropped, oldest first. The newest segment is never dropped, because the
+//! next record links to its last record. Segments without an index file are dropped too, since no
+//! later segment could be dropped before them. A segment is removed from the list first, then its
+//! index file is deleted, then the segment file. If a crash leaves the segment file behind, the
+//! next run rebuilds its index file and drops it again.
 //!
-//! Replayed records below the floor are skipped, because they are older than the newest stored
-//! record. The replicated state decides the floor, the oldest record to retain. This module only
-//! proposes one.
+//! A replay of the raft log does not bring dropped records back. The writer skips them, because
+//! they are older than the newest stored record.
 
 use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
@@ -50,8 +50,8 @@ impl HistorySegmentWriter {
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
         };
-        // Remove by identity, not position, because a backfill may insert an earlier segment
-        // concurrently.
+        // Remove the segments from the list by identity, not by position. Another thread may insert
+        // an older segment that it fetched from a peer, which shifts the positions.
         let is_dropped =
             |own: &Arc<HistorySegment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
         self.segment_set.update(|list| list.retain(|own| !is_dropped(own)), true);

@@ -28,7 +28,8 @@ pub const PAGE_RECORDS_MAX: usize = 1_000;
 /// summary 4.
 const PAGE_BUDGET: usize = 100_000;
 
-/// Block summaries that are read from the hot index at once.
+/// The number of block summaries that a search reads from the hot index at once. A block summary
+/// holds the searchable fields of one block of records.
 const SUMMARIES_PER_SCAN: usize = 32;
 
 /// A page of a search.
@@ -50,7 +51,7 @@ pub struct IndexFieldsSearchPage {
     pub next: Option<u64>,
 }
 
-/// The state of a backward scan through the chain.
+/// The state of a search that scans the history from newer to older records.
 struct HistorySearchState<'a> {
     filter: &'a HistoryFilter,
     visible_to: Option<&'a str>,
@@ -73,8 +74,8 @@ impl History {
     /// jobs, and `None` shows all records. `limit` is capped at [`PAGE_RECORDS_MAX`].
     ///
     /// # Errors
-    /// [`HistoryError::BadFilter`] for an invalid cursor, and [`HistoryError::NotInThisVersion`]
-    /// for a `text` filter. Also fails on corruption, an I/O error or an index error.
+    /// [`HistoryError::BadFilter`] for an invalid cursor. Also fails on corruption, an I/O error or
+    /// an index error.
     pub fn search(
         &self,
         filter: &HistoryFilter,
@@ -189,8 +190,9 @@ impl History {
             let rows = match self
                 .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
             {
-                // While the hot index is disabled, a search omits the records of segments that have
-                // no index file yet. The node's health check reports the disabled index.
+                // The hot index is the only index of the newest segments, which have no index file
+                // yet. While it is disabled, a search omits their records. The node's health check
+                // reports the disabled index.
                 Err(HistoryError::Index(HotIndexError::Disabled)) => Vec::new(),
                 rows => rows?,
             };
@@ -202,8 +204,9 @@ impl History {
             if rows.len() == SUMMARIES_PER_SCAN && walk.next >= segment.first {
                 continue;
             }
-            // If the segment was sealed during the scan, its rows may have left the hot index
-            // before they were read. Continue the search in the sealed segment's own index file.
+            // The segment may have been sealed during the scan. Sealing gives a segment its own
+            // index file, and its rows are then removed from the shared hot index, possibly before
+            // this scan read them. In that case, continue the search in the index file.
             return match segment.verify_or_rebuild_index()? {
                 Some(sealed) => search_sealed_segment(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
@@ -266,7 +269,8 @@ impl HistorySearchState<'_> {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Scans the records of a block summary that are at or below `self.next`.
+    /// Scans a block summary, which holds the index fields of a group of consecutive records.
+    /// Records above `self.next` are skipped.
     fn scan_block_summary(
         &mut self,
         bytes: &[u8],

@@ -1,5 +1,5 @@
-//! The filter of a history search, and the code that matches the filter against index fields and
-//! block summaries.
+//! Parses the argument of `job_history`, and evaluates the search conditions that require reading
+//! the record because no index covers them.
 
 use super::block_summary::HistoryBlockSummary;
 use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
@@ -118,8 +118,7 @@ impl HistorySearchRequest {
     /// Reads the argument of `job_history`: an object, or nothing.
     ///
     /// # Errors
-    /// `invalid_arguments` with the offending key. The key `text` is reported as unsupported in
-    /// this version.
+    /// `invalid_arguments` with the offending key.
     pub fn from_json(argument: &Value) -> Result<HistorySearchRequest, RpcError> {
         let mut request =
             HistorySearchRequest { limit: DEFAULT_PAGE_SIZE, ..HistorySearchRequest::default() };

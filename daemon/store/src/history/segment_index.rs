@@ -5,7 +5,7 @@
 //! derived data, and is rebuilt from the segment if it is missing or corrupt.
 //!
 //! ```text
-//! block summaries | runs | places | terms | jobs | addenda | revisions | footer
+//! block summaries | runs | locations | terms | jobs | addenda | revisions | footer
 //! ```
 //! Table rows have a fixed size and begin with a big-endian key, so that byte order equals numeric
 //! order. `terms` maps a name, user, node or outcome to the runs that contain it. A run is one
@@ -33,7 +33,8 @@ pub(super) const SECTIONS: usize = 7;
 /// The sections of an index file, in file order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentIndexSectionKind {
-    /// The block summaries, one after the other.
+    /// The block summaries, one after the other. Each holds the searchable fields of a group of
+    /// consecutive records.
     Summaries,
     /// One row per block summary: its first record, offset, length and record count.
     Runs,
@@ -44,8 +45,8 @@ pub(super) enum SegmentIndexSectionKind {
     Terms,
     /// One row per job: node id, sequence number and record index.
     Jobs,
-    /// One row per addendum: the job's node id and sequence number, and the addendum's record
-    /// index.
+    /// One row per addendum, a record that adds a late result or note to a finished job. The row
+    /// holds the job's node id and sequence number, and the addendum's record index.
     Addenda,
     /// One row per config revision: the revision and its record index.
     Revisions,

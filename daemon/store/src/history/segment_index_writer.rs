@@ -49,8 +49,10 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
     durable_file::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
 }
 
-/// Writes and syncs a segment's index file at `draft`, and removes the file on failure. Pruned
-/// records at the segment's start get the time `since_us`.
+/// Writes and syncs a segment's index file at the temporary path `draft`, and removes the file on
+/// failure. A pruned record has lost its timestamp, so it is indexed under the time of the
+/// preceding record. Pruned records at the segment's start have no such predecessor and are indexed
+/// under `since_us`.
 pub(super) fn write_index_file(
     segment: &HistorySegment,
     locations: &[HistoryBlockLocation],
@@ -173,8 +175,8 @@ fn write_block_summaries(
 }
 
 impl HistorySegmentIndexBuilder {
-    /// Extracts a record's index fields and counts read jobs. A pruned record gets the time of the
-    /// preceding record.
+    /// Extracts a record's index fields, and counts the records of read-only jobs. A pruned record
+    /// has lost its timestamp, so it is indexed under the time of the preceding record.
     fn extract_fields(&mut self, canonical: Option<&[u8]>) -> HistoryRecordIndexFields {
         let fields = canonical.map_or_else(
             || HistoryRecordIndexFields::for_pruned_record(self.newest_us),

@@ -172,8 +172,8 @@ fn unknown_block_format(file: &File, offset: u64) -> Option<char> {
     let mut begin = [0; MAGIC.len() + 1];
     file.read_exact_at(&mut begin, offset).ok()?;
     let (format, name) = begin.split_last()?;
-    // A format byte that differs from a known format in only one bit is treated as corruption, not
-    // as an unknown format.
+    // A format byte that differs from a known format in only one bit may be the result of a bit
+    // flip. Treat it as corruption, not as an unknown format.
     let is_other = FORMATS.iter().all(|own| (format ^ own).count_ones() > 1);
     let is_named = name == MAGIC && format.is_ascii_alphanumeric();
     (is_named && is_other).then(|| char::from(*format))

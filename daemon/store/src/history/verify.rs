@@ -57,7 +57,8 @@ pub struct HistoryVerifyReport {
 
 impl HistoryVerifyReport {
     /// Reports the records that are missing at either end of `floor..=newest` as gaps. Adds no gaps
-    /// if corruption was reported, because the ends are then unknown.
+    /// if corruption was found, because records that seem to be missing may then be present but
+    /// unreadable.
     pub fn add_gaps_at_range_ends(&mut self, floor: u64, newest: u64) {
         let floor = floor.max(1);
         self.gaps.retain(|(_, to)| *to >= floor);
@@ -105,7 +106,7 @@ pub struct HistoryDigestChainBounds {
     pub begin: Hash,
     /// The index of the newest record in the second hash chain, according to the replicated state.
     pub last: u64,
-    /// The hash of the second chain at record `last`.
+    /// The value of the hash chain over record digests at record `last`.
     pub head: Hash,
 }
 

@@ -29,7 +29,8 @@ pub(super) type HistorySyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) 
 pub(super) enum HistoryWriterCommand {
     /// Runs the callback once all records up to this index are durable.
     SyncTo(u64, HistorySyncCallback),
-    /// Stores a named progress marker (watermark) in the hot index.
+    /// Stores a named record index in the hot index. The job file writer uses such a watermark to
+    /// remember its progress across restarts.
     SetWatermark(String, u64),
     /// Skips the history ahead, so that the next record follows this hash chain head. Then runs the
     /// callback.
@@ -268,8 +269,9 @@ impl HistoryWriteQueueState {
         let before = self.pending.insert(index, pending);
         self.bytes = self.bytes + bytes - before.map_or(0, |old| old.record.canonical.len());
         self.untaken_bytes += bytes;
-        // Replay can queue a record that the writer thread has already taken. Move `taken` back
-        // before this record, so that the thread takes it again and removes it from the queue.
+        // A replay of the raft log can queue a record again after the writer thread has taken it.
+        // The thread takes only records above `taken`, so move `taken` back before this record.
+        // Otherwise the record would stay in the queue.
         self.taken = self.taken.min(index.saturating_sub(1));
     }
 

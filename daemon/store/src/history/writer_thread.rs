@@ -31,7 +31,8 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report::chain;
 
-/// Interval for syncing the segments without a request, so that the raft log can be compacted.
+/// The interval for syncing the segments without a request. The raft log can be compacted only once
+/// the history records that its entries produced are durable.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
 /// The interval for syncing the hot index. A sync is not needed for correctness, but leaves fewer
@@ -45,8 +46,8 @@ const INDEX_RETRY_DELAY: Duration =
 /// Delay before retrying a write to a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The number of blocks whose hot index rows are removed per step. A step takes about 10 ms, during
-/// which new records wait in the queue.
+/// The number of blocks whose rows are removed from the hot index in one step, after their segment
+/// got its own index file. A step takes about 10 ms, during which new records wait in the queue.
 const RETIRE_BLOCKS: usize = 8;
 
 /// The history's counters since the start, and its current positions.
@@ -83,8 +84,9 @@ pub struct HistoryMetrics {
     pub dropped: AtomicU64,
     /// Rebuilds of the hot index.
     pub index_rebuilds: AtomicU64,
-    /// Whether the hot index is disabled, for example because the disk is full. Until it is
-    /// rebuilt, the newest records cannot be found by job, revision or filter. No data is lost.
+    /// Whether the hot index, which indexes the newest records, is disabled, for example because
+    /// the disk is full. Until it is rebuilt, those records cannot be found by job, revision or
+    /// filter. No data is lost.
     pub index_out_of_use: AtomicBool,
 }
 
@@ -258,7 +260,8 @@ impl HistoryWriterHandle {
     /// Stores a named progress marker (watermark) in this node's hot index. The marker is lost if
     /// that index is rebuilt, and [`History::read_named_watermark`] then returns `None`.
     pub fn set_watermark(&self, name: &str, value: u64) {
-        // Ignore errors, because a lost watermark only causes extra work at the next start.
+        // Ignore errors. A watermark only records how far its user has got, so losing one just
+        // repeats some work at the next start.
         let _ = self
             .shared
             .queue
@@ -296,8 +299,9 @@ struct HistoryWriter {
     /// record. A failed task does not block work on other segments. It is retried when the next
     /// segment fills up or the next pruning starts.
     tried: Vec<(HistorySegmentTaskKind, u64)>,
-    /// The pruning bound and the segment count at the last scan that found nothing to prune. The
-    /// scan is skipped while both are unchanged.
+    /// The inputs of the last search for a prunable segment that found none: the index below which
+    /// records of read-only jobs may be removed, and the number of segments. The search is skipped
+    /// while both are unchanged.
     prune_checked: (u64, usize),
     stop_sealing: Arc<AtomicBool>,
     synced_at: Instant,
@@ -311,8 +315,8 @@ struct HistoryWriter {
 
 impl HistoryWriter {
     fn run(mut self) {
-        // Catch a panic so that it can be reported to the apply thread, which would otherwise wait
-        // for queue space forever.
+        // Catch a panic, so that the write queue is still marked as failed below. The thread that
+        // applies raft entries blocks while that queue is full, and would otherwise wait forever.
         let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
@@ -376,8 +380,9 @@ impl HistoryWriter {
     }
 
     fn process_work(&mut self, taken: HistoryWriterWorkBatch) -> Result<(), HistoryError> {
-        // Handle commands first, so that their waiters are notified even if writing a record fails
-        // and stops the thread.
+        // Handle the commands before writing the records, because a failed write stops this thread.
+        // By then the commands' callbacks are registered in `self.waiters`, so they are told of the
+        // failure.
         let commands = group_commands_by_kind(taken.commands);
         self.drop_below = self.drop_below.max(commands.drop_below);
         self.waiters.extend(commands.waiters);
@@ -478,8 +483,8 @@ impl HistoryWriter {
             Err(error) => error,
         };
         tracing::warn!(reason = %chain(&error), "the hot index is made again");
-        // Close the index first, because sled locks its directory. Then delete the files, which may
-        // be corrupt.
+        // Close the failed index before rebuilding it, because sled locks the index directory while
+        // it is open. Then delete its files, which may be corrupt.
         if let Some(broken) = slot.take() {
             drop_failed_index(broken.index);
         }
@@ -521,8 +526,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Removes obsolete rows from the hot index and syncs it periodically. Returns whether more
-    /// rows remain to be removed.
+    /// Removes the hot index's rows for segments that have their own index file by now, and syncs
+    /// the hot index periodically. Returns whether more rows remain to be removed.
     fn maintain_hot_index(&mut self) -> Result<bool, HistoryError> {
         let boundary = self.segments.first_unsealed_record();
         let due = {

@@ -172,8 +172,9 @@ impl JobFileDir {
         Ok(true)
     }
 
-    /// Whether old job files should be deleted now. The file and byte limits may be exceeded by 1 %
-    /// first, because each cleanup has to list a whole directory.
+    /// Whether old job files should be deleted now. Deletion starts only once the file count or the
+    /// total size exceeds its limit by 1 %. Each cleanup has to list a whole directory, so it
+    /// should not run for every new file.
     pub(super) fn should_prune(&self) -> bool {
         self.total.files > self.limits.files + self.limits.files / 100
             || self.total.bytes > self.limits.bytes + self.limits.bytes / 100

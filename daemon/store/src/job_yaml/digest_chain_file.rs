@@ -1,10 +1,12 @@
-//! The daily `proof.jsonl` files, which have one line per record of the second hash chain, the
-//! chain over record digests.
+//! Writes the daily `proof.jsonl` files, which have one line per history record. They hold the hash
+//! chain over record digests, which stays verifiable after records are pruned. The chain over
+//! complete records is in `chain.jsonl`.
 //!
-//! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
-//! crash in between leaves an extra line, which is truncated at the next start, but never a missing
-//! one. A power loss may drop lines. `DigestChainFileTail::last_written_index_if_behind` then
-//! returns the record after which both files must be rewritten.
+//! A record's line is written to the same directory as its line in `chain.jsonl`, and before that
+//! line. A crash between the two writes therefore never leaves a line missing from `proof.jsonl`.
+//! It leaves an extra line, which is truncated at the next start. A power loss may drop lines.
+//! `DigestChainFileTail::last_written_index_if_behind` then returns the record after which both
+//! files must be rewritten.
 
 use super::hash_chain_file::{LINE_BYTES_MAX, truncate_lines_after_record, truncate_torn_line};
 use crate::history::RecordWithChainLink;
@@ -43,15 +45,16 @@ impl DigestChainFileTail {
     }
 
     /// Returns the index of the record up to which `proof.jsonl` is complete, or `None` if that
-    /// file lacks no line. The file needs a line for each record from `first`, the start of the
-    /// second hash chain, to `upto`, the end of `chain.jsonl`.
+    /// file lacks no line. The file needs a line for each record from `first`, the first record of
+    /// the hash chain over record digests, to `upto`, the last record in `chain.jsonl`.
     pub(super) fn last_written_index_if_behind(&self, upto: u64, first: u64) -> Option<u64> {
         let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
         (first > 0 && complete_to < upto).then_some(complete_to)
     }
 
-    /// Formats the `proof.jsonl` lines of those records that belong to the second hash chain. The
-    /// chain starts at record `first`, after the link `begin`.
+    /// Formats the `proof.jsonl` lines of `records`. That file holds the hash chain over record
+    /// digests, which starts at record `first` with `begin` as its preceding hash. Earlier records
+    /// get no line.
     pub(super) fn format_lines<'a>(
         &mut self,
         records: impl Iterator<Item = &'a RecordWithChainLink>,
@@ -66,9 +69,9 @@ impl DigestChainFileTail {
                 _ => (index == first).then_some(begin),
             };
             let digest = record.canonical.as_deref().map(proof::digest).or(record.digest);
-            // Write no line if the previous link or this record's digest is unknown. The digest of
-            // a corrupt record cannot be computed, and neither can any later link, so the chain
-            // ends there.
+            // A record's link in the hash chain is computed from the previous link and the record's
+            // digest. Write no line if either is unknown. A corrupt record has no digest, so
+            // neither that record nor any later one gets a line.
             let Some((previous, digest)) = previous.zip(digest) else { continue };
             let line = ProofLine { digest: to_text(&digest), index, previous: to_text(&previous) };
             text.push_str(&line.to_line());

@@ -147,9 +147,10 @@ pub(super) fn truncate_lines_after_record(file: &File, upto: u64) -> io::Result<
     if end < length { file.set_len(end) } else { Ok(()) }
 }
 
-/// The day directories that can be deleted once the records up to `cut` are dropped. The remaining
-/// lines form one unbroken chain, even if a clock went back and put a later record on an earlier
-/// day.
+/// The daily directories of job files that can be deleted once the records up to index `cut` are
+/// dropped. A directory is retained if deleting its `chain.jsonl` would leave a hole in the
+/// remaining hash chain. That can happen if the clock went back and a later record was filed under
+/// an earlier day.
 pub(super) fn expired_day_directories(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for day in list_day_directories(folder)? {
@@ -159,8 +160,9 @@ pub(super) fn expired_day_directories(folder: &Path, cut: u64) -> io::Result<Vec
     }
     let retained = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
     let below = retained.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
-    // A day directory without chain lines also counts as expired. Such a directory can exist
-    // because a job that ended after midnight has its file under the previous day.
+    // A day's directory without lines in `chain.jsonl` also counts as expired. Such a directory
+    // exists if all its jobs ended after midnight, because a job's file is stored under the day of
+    // submission, and its line under the day on which the job ended.
     let is_expired = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
     let newest = found.iter().rposition(|(_, span)| span.is_some() && is_expired(span));
     found.truncate(newest.map_or(0, |at| at + 1));

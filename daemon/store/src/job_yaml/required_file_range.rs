@@ -19,8 +19,9 @@ pub(super) struct JobFileRangeManifest {
 
 impl JobFileRangeManifest {
     /// Loads `bounds.json`, the range of records whose job files must exist. The range is set to
-    /// end at record `known`, because later files will be rewritten. Without `bounds.json` the
-    /// range starts empty, because older job files may have been deleted legitimately.
+    /// end at record `known`, the last one whose job file is known to be written. Files of later
+    /// records may have been lost in a crash, and will be written again. Without `bounds.json` it
+    /// is unknown which older job files retention has deleted, so the range starts empty.
     pub(super) fn open(folder: &Path, known: u64) -> JobFileRangeManifest {
         let path = folder.join(NAME);
         let written: Option<Bounds> =

@@ -8,8 +8,9 @@
 //! the index up to which the output is durable (the watermark). Everything above the watermark is
 //! rewritten at startup.
 //!
-//! The thread runs at nice 10 and uses at most 5% of a core while jobs wait. It writes only derived
-//! data, so an error is logged and counted but never stops the node.
+//! The thread runs at nice 10 and uses at most 5% of a core while jobs wait. During the first
+//! minute of a burst it pauses. It writes only derived data, so an error is logged and counted but
+//! never stops the node.
 //!
 //! At a gap in the history, the thread waits until the gap is filled. The lines therefore always
 //! form one unbroken chain, and every job file has its line. If the cluster drops the awaited
@@ -220,9 +221,10 @@ struct JobYamlWriterWorker<'a> {
     /// The index of the last record that retention had dropped when the per-day directories were
     /// last cleaned up.
     dropped_to: u64,
-    /// Whether `proof.jsonl` has been checked for missing lines, which are then written again. The
-    /// check runs only once per start. The line of a corrupt record can never be written, so a
-    /// repeated check would rewrite the files forever.
+    /// Whether `proof.jsonl` has been checked for missing lines. A missing line makes this thread
+    /// rewrite the hash chain files from that record on. The check runs only once per daemon start,
+    /// because the line of a corrupt record can never be written and would trigger one rewrite
+    /// after another.
     is_proof_checked: bool,
     /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
@@ -290,9 +292,10 @@ impl<'a> JobYamlWriterWorker<'a> {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(options), error)),
         };
-        // This node may not know yet which old records the cluster retains. If records are missing
-        // before the oldest stored one, start before that gap and wait until they are fetched from
-        // peers.
+        // Choose the record after which this thread starts writing. If the history lacks records
+        // before its oldest stored one, they may either have expired or still have to be fetched
+        // from peers, and at startup this node may not know which. Start before those records, so
+        // that they are not skipped if they arrive.
         let oldest = options.history.oldest_index().unwrap_or(1);
         let gaps = options.history.gaps(options.history.retention_floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
@@ -406,9 +409,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         };
         self.bounds.raise_lower_bound(cut);
         for day in &gone {
-            // Record in `bounds.json` that this day's job files may be missing, before they are
-            // deleted. A job's file is under the day of its submission, so the file of a job that
-            // ended later may belong to a record above `cut`.
+            // Before deleting this day's job files, record in `bounds.json` that they may be
+            // missing. Raising the bound to `cut`, the last dropped record, is not enough. A job's
+            // file is stored under the day of its submission, so a job that ended much later has
+            // its file here but its record above `cut`.
             self.bounds.raise_lower_bound_past_files(&list_job_files(day)?)?;
             remove_day_directory(day)?;
         }
@@ -422,9 +426,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         Ok(())
     }
 
-    /// Writes `bounds.json`, but only once the history has its second hash chain, which covers
-    /// record digests. Until then, the node could be downgraded to a daemon version that does not
-    /// update the file, and stale bounds would make verification fail.
+    /// Writes `bounds.json`, which tells verification which job files must exist. Nothing is
+    /// written until the history has a hash chain over record digests. Before that chain starts,
+    /// the node can still be downgraded to a daemon version that does not update the file, and
+    /// stale bounds would make verification fail.
     fn write_range_manifest(&mut self) -> io::Result<()> {
         let first_proven = self.options.history.digest_chain_start().0;
         if first_proven == 0 {

@@ -44,7 +44,9 @@ impl ConfigImportCommand {
         if !left_out.is_empty() {
             session.print_note_to_stderr(&format!("not imported: {}", left_out.join(", ")));
         }
-        // Send `nulls` only when needed, because an older master does not know this parameter.
+        // The parameter `nulls: keep` makes `config_merge` store null values instead of deleting
+        // their keys. Send it only if the file has a null, because an older master does not know
+        // this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
         let change = PreviewedConfigChange {
             job: "config_merge",

@@ -125,7 +125,8 @@ fn conflict_error(text: &str, hint: &str) -> CliError {
     CliError::Call(Error::Rpc(error.hint(hint)))
 }
 
-/// Strips the digests of newly written secrets from a diff, because they differ in every dry run.
+/// Removes the digests that a diff shows in place of newly written secrets. The same secret gets a
+/// different digest in every dry run, so the diffs of two dry runs would otherwise never be equal.
 fn without_new_secret_digests(diff: &Value) -> Value {
     fn clear(value: &mut Value) {
         if let Value::Object(members) = value {

@@ -106,8 +106,10 @@ fn apply_change(
     Ok(CliExitStatus::Ok)
 }
 
-/// The revision of the last change at or below a path, or null if the log does not reach back that
-/// far. Call it before computing the diff, so that a change in between causes a conflict.
+/// The revision of the last change at or below a path, or null if `config_log` does not reach back
+/// that far. Call this before computing the diff that the user confirms, and pass the result to the
+/// writing job as `expect_revision`. That job then fails with a conflict if the path has changed
+/// since the diff was computed.
 pub(super) fn last_change_revision(
     session: &mut CliSession,
     path: &str,

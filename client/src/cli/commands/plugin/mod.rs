@@ -105,8 +105,9 @@ fn add(
     let plugin = PluginFolder::read(folder)?;
     let client = session.client()?;
     let archive = plugin.pack()?;
-    // Upload a dry run's archive under another name. It would otherwise overwrite the archive of an
-    // installed version, which the operator may need for a rollback.
+    // A dry run uploads the plug-in's archive too, so give that archive a different file name.
+    // Under the normal name it would overwrite the stored archive with the same version number,
+    // which the operator may need for a rollback.
     let suffix = if options.dry_run { "-planned" } else { "" };
     let file = format!("{}-{}{suffix}.tar", plugin.manifest.name, plugin.manifest.version);
     let bar = TransferProgressBar::new("copying to the other nodes");

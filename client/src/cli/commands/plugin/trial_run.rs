@@ -60,8 +60,9 @@ pub(super) fn run(
     let mut cluster =
         Command::new(if beside.exists() { beside.as_path() } else { Path::new("tiebeamd") });
     cluster.args(["dev", "--quiet", "--nodes", "1", "--listen", &listen, "--exec", &script]);
-    // Remove the `TIEBEAM_*` environment variables, because they could direct the script's commands
-    // to the operator's real cluster.
+    // Remove the `TIEBEAM_*` environment variables. The `tiebeam` commands that install and run the
+    // plug-in would inherit them, and a variable such as `TIEBEAM_URL` could direct those commands
+    // to the operator's real cluster instead of the temporary one.
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"TIEBEAM_"))
     {

@@ -31,8 +31,8 @@ impl BmcVendorProfile for AmiVendorProfile {
             word if word.contains("ing") => BmcTaskPhase::Running,
             _ => BmcTaskPhase::Failed,
         };
-        // AMI does not document its failure statuses, so an unknown status is only a presumed
-        // failure.
+        // Any unknown status was mapped to `Failed` above. Mark such a failure as unclear, because
+        // AMI does not document which statuses mean failure.
         Some(BmcTask {
             is_unclear: phase == BmcTaskPhase::Failed,
             ..BmcTask::from_update_service(service, phase, status)

@@ -118,8 +118,8 @@ impl BmcVendorProfile for IdracVendorProfile {
         &[FirmwareComponentKind::Psu]
     }
 
-    /// Most failed tasks have the status Warning, so only Dell's `JobState` distinguishes them from
-    /// successful ones.
+    /// Parses a task, and corrects its phase from Dell's OEM field `JobState`. The standard Redfish
+    /// status does not reveal most failures, because iDRAC reports them only as `Warning`.
     fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
         let mut task = BmcTask::from_resource(path, resource)?;
         let own = &resource["Oem"]["Dell"];

@@ -167,8 +167,9 @@ pub trait BmcVendorProfile: Sync {
     }
 }
 
-/// The fallback profile. It also handles iDRAC and OpenBMC inventory items, because rebranded BMCs
-/// of these kinds are not recognised.
+/// The profile for a BMC whose vendor is not recognised. It also understands the inventory formats
+/// of iDRAC and OpenBMC, because vendor detection misses such BMCs when they are sold under another
+/// brand.
 struct GenericRedfishProfile;
 
 impl BmcVendorProfile for GenericRedfishProfile {
@@ -191,7 +192,8 @@ impl BmcVendorProfile for GenericRedfishProfile {
 
 /// Detects a BMC's vendor and returns its profile.
 pub fn detect_profile(resources: VendorDetectionResources<'_>) -> &'static dyn BmcVendorProfile {
-    // Other vendors also ship AMI's firmware, so AMI is detected before those vendors.
+    // Several server vendors ship AMI's BMC firmware under their own name. Test for AMI first, so
+    // that those BMCs get the AMI profile rather than the vendor's.
     let tests = [
         dell::detect_idrac_profile,
         hpe::detect_ilo_profile,

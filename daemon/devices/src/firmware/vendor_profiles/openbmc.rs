@@ -26,7 +26,9 @@ impl BmcVendorProfile for OpenBmcVendorProfile {
         "OpenBMC"
     }
 
-    /// OpenBMC lists uploaded and previous images with the same description as the running image.
+    /// Returns every BMC image other than the manager's `ActiveSoftwareImage`. OpenBMC lists
+    /// uploaded and previous images with the same description as the running image, so the
+    /// description cannot tell them apart.
     fn inactive_item_paths(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
         let Some(active) = manager["Links"]["ActiveSoftwareImage"]["@odata.id"].as_str() else {
             return Vec::new();
@@ -38,8 +40,8 @@ impl BmcVendorProfile for OpenBmcVendorProfile {
         spare.map(|(path, _)| path.clone()).collect()
     }
 
-    /// All builds accept the manager as the target for a BMC image. Any other target must be an
-    /// inventory item.
+    /// Targets the Redfish `Manager` resource when a BMC image is uploaded, because every OpenBMC
+    /// build accepts that target. In all other cases, the target is the inventory item.
     fn build_update_target_parameters(
         &self,
         transfer: FirmwareTransferInputs<'_>,

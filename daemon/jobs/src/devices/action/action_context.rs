@@ -24,19 +24,22 @@ use tiebeam_proto::record::CommandRecord;
 const CONTACT_WAIT_S: u64 = 3;
 /// Number of trailing lines of a command's output that a request's summary message includes.
 const MESSAGE_LINES: usize = 8;
-/// The key under which a job records that it gave up. When a new master runs the job function
-/// again, the job must end with the recorded outcome.
+/// The key under which a job memoizes the error with which it aborts. If a new master runs the job
+/// function again, the job must end with that error instead of resuming its work.
 pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
-/// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
-/// request counts as an action on the device, so the job's first such request consumes one use of a
-/// permit.
+/// The execution flags for a request to the device itself. Nothing is sent after the request's
+/// deadline. If the job runs under a permit (a delegated right that may have a limited number of
+/// uses), the job's first such request consumes one use.
 pub(crate) const DEVICE_POLICY: DeviceCommandExecutionFlags =
     DeviceCommandExecutionFlags { expires: true, counts: true, restores: false };
-/// The policy for a request to another system, such as a workload scheduler or a ticket system.
+/// The execution flags for a request to a system other than the device, such as a workload
+/// scheduler or a ticket system. Such a request consumes no use of the caller's permit (delegated
+/// right).
 pub(crate) const EXTERNAL_POLICY: DeviceCommandExecutionFlags =
     DeviceCommandExecutionFlags { counts: false, ..DEVICE_POLICY };
-/// The policy for a request that reverts an earlier step of the job.
+/// The execution flags for a request that undoes an earlier step of the job. Such a request is sent
+/// even while the job is being stopped.
 pub(crate) const RESTORE_POLICY: DeviceCommandExecutionFlags =
     DeviceCommandExecutionFlags { restores: true, ..EXTERNAL_POLICY };
 
@@ -49,8 +52,9 @@ pub(crate) enum DeviceRequestDeliveryStatus {
     Complete,
     /// The device may have received part or all of the request, and nothing more will be sent.
     Partial,
-    /// The command that sends the request may still run. Only a request without an expiry can end
-    /// in this state.
+    /// The command that sends the request may still be running, so the request may yet reach the
+    /// device. This can happen only to a request that may be sent after its deadline (`expires:
+    /// false`).
     InDoubt,
 }
 
@@ -125,9 +129,9 @@ impl<'a> DeviceActionContext<'a> {
         &self.device.target.name
     }
 
-    /// The job's current state. Fails if the raft term has changed, because another master then
-    /// owns the job. This execution must make no further decisions, even if its node becomes the
-    /// master again.
+    /// The job's current state. Fails if the raft term has changed since this handle was created.
+    /// The master of the new term runs the job function again from the start, so this older
+    /// execution must stop making decisions, even if the same node was re-elected.
     pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
         let job = self.run.environment().own_job().filter(|_| self.run.raft_term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
@@ -205,9 +209,10 @@ impl<'a> DeviceActionContext<'a> {
         Ok(found.into_values().next().unwrap_or_default())
     }
 
-    /// Probes the device until some node manages to run its `state` check. A probe that no node
-    /// could run must not count as an unresponsive machine. Otherwise a healthy machine would be
-    /// restarted by the most forceful method.
+    /// Probes the device until some cluster node manages to run the health check `state` on it. A
+    /// check that could not run says nothing about the machine, and must not count as a machine
+    /// that does not respond. Otherwise a reboot would skip the gentle methods and force a healthy
+    /// machine to restart.
     pub async fn probe_until_state_check_runs(
         &self,
         checks: &[DeviceCheckKind],
@@ -284,8 +289,9 @@ impl<'a> DeviceActionContext<'a> {
             Some(known) => known.node,
             None => Box::pin(choose).await?,
         };
-        // Send no policy flags for a job that was submitted before the cluster's feature level
-        // supported them. Some nodes may still run a version that does not know these flags.
+        // Drop the request's execution flags (`policy`) if the job was submitted before the whole
+        // cluster supported such flags. Some nodes may still run a daemon version that does not
+        // know them.
         let policy = if self.current_job()?.direct_device_action().is_some()
             || job.deadline_starts_after_queue()
         {

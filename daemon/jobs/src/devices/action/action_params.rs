@@ -31,7 +31,8 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param {
         10 devices)",
     ..node_batches::STOP_AFTER_FAILURES
 };
-/// The parameter that overrides the check for machines in use.
+/// The `busy` parameter, which lets an action proceed although the machine has running jobs or
+/// logged-in users.
 pub(crate) const BUSY: Param = Param::optional(
     "busy",
     ParamType::Bool,
@@ -185,8 +186,9 @@ impl DeviceActionParams {
     }
 }
 
-/// Whether the call names exactly one device, so that the job runs without child jobs. Only the
-/// selector's text decides, so the check at submission and the job function always agree.
+/// Whether the `devices` parameter is a single device name, in which case the job acts on that
+/// device without starting child jobs. The result does not depend on the device registry, so it
+/// cannot change between the job's submission and its execution.
 pub(super) fn selects_single_device(params: &Params) -> bool {
     let selectors = shared_params::device_selectors(params);
     let items = Vec::from_iter(device_selector::split_selectors(&selectors));
@@ -217,9 +219,10 @@ pub(crate) fn action_permit_scope(
     params: &Params,
 ) -> PermitsCoveringJob {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
-    // Return early if no permit (delegated right) can matter: the caller holds none, may not issue
-    // any, and names several devices. A call for one device is always examined, because it may be a
-    // child job that inherits its parent job's permits.
+    // Return early if the caller has no right to act on devices, neither as an administrator nor
+    // through a permit (a delegated right). A call for a single device is exempt. It may be a child
+    // job that inherits its parent job's permits, and the code below must still determine its
+    // target device.
     if !has_permit && !state.may_issue_permits(caller.user) && !selects_single_device(params) {
         return PermitsCoveringJob::default();
     }

@@ -9,8 +9,8 @@ pub(super) struct DeviceActionOutput {
     /// The job's outcome, or a more specific result such as `left off`, which means that the
     /// machine's power was cut and not restored.
     pub result: Option<String>,
-    /// The protocol, escalation step or program that was used. It is null for a device without a
-    /// BMC.
+    /// The means by which the action was performed: the BMC's protocol, the restart method or the
+    /// program's name. It is null for a power action on a device without a BMC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<Value>,
     /// The number of power requests that were sent to the BMC.

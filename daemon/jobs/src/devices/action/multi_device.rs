@@ -16,8 +16,9 @@ use tiebeam_proto::{Outcome, RpcError, natural};
 
 /// Default number of concurrent child jobs, if `batch` is not given.
 const DEFAULT_CONCURRENCY: usize = 50;
-/// Maximum number of concurrent child jobs. It stays well below the 1,000 waiting jobs that the job
-/// scheduler examines at a time.
+/// Maximum number of concurrent child jobs. The job scheduler examines only the first 1,000 waiting
+/// jobs. This limit stays well below that, so that one job's children cannot keep other jobs from
+/// being examined.
 pub(crate) const CONCURRENCY_MAX: usize = 200;
 /// The default failure limit for large restarts, as (devices, failures). A restart of more than
 /// that many devices stops after that many failures, so that a kernel which does not boot cannot
@@ -229,8 +230,8 @@ async fn run_child_job<'a>(
         environment.record_value(&child_started_key(name), Value::Null).await?;
         match environment.run_child(child).await {
             Ok(record) => Ok(DeviceChildJobResult::from_record(name, &record)),
-            // The term changed, so record no result. The child job may still be running, and the
-            // next master will find it.
+            // The raft term has changed, so this error is not the child job's result and must not
+            // be memoized. The child may still be running, and the next master will wait for it.
             Err(error) if run.raft_term() != term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});

@@ -20,8 +20,9 @@ use tiebeam_devices::slurm_node_state;
 
 /// Maximum seconds to wait for a machine that is booting or writing firmware.
 const BMC_BUSY_WAIT_S: u64 = 1800;
-/// If the job is at least this many seconds old at its first request to the device, the check for
-/// running jobs and users is repeated.
+/// A device action checks at its start that the machine has no running jobs or logged-in users. It
+/// repeats that check before its first request to the device if at least this many seconds have
+/// passed since its submission.
 const RECHECK_AFTER_S: u64 = 30;
 
 /// Returns a `Declined` error with the message `why`, or `Ok` if `why` is `None`.
@@ -42,8 +43,8 @@ pub(crate) fn restart_limit_reason(
         .then(|| format!("it was restarted {count} times within a day; per_day is {limit}"))
 }
 
-/// Checks the preconditions of a device action once per job. If one of the rules that recommend
-/// actions for a device's status recommends this action, the job records that rule.
+/// Checks the preconditions of a device action once per job. If an advice rule of `device_status`
+/// currently recommends this action for the device, the job also records that rule's name.
 pub(crate) async fn check_preconditions_once(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
@@ -55,8 +56,9 @@ pub(crate) async fn check_preconditions_once(
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
-    // Skip the remaining checks for a job that was submitted before a cluster upgrade, and so has
-    // no recorded target device. Such a job may already have sent its request.
+    // Skip the remaining checks for a job that an older daemon version submitted before a cluster
+    // upgrade. Such a job may already have acted on the device, so it is too late to decline it. It
+    // is recognized by the missing target device in its replicated entry.
     if job.direct_device_action().is_none() {
         return Ok(());
     }
@@ -180,8 +182,8 @@ pub(crate) async fn in_use_reason(
     Ok(jobs_reason.or(counted(DeviceCheckKind::Users)))
 }
 
-/// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
-/// undeclared cluster node.
+/// Polls the BMC, and checks that it manages the expected machine. Also declines the job if the
+/// machine is a node of this cluster but its registry entry does not name that node.
 async fn verify_machine_identity(
     machine: &DeviceActionContext<'_>,
 ) -> Result<BmcComputerSystem, JobError> {
@@ -246,8 +248,8 @@ pub(crate) async fn prepare_send_and_choose_node(
         check_not_in_use(machine).await?;
     }
     let actor = machine.choose_sender_node().await?;
-    // Nothing may be awaited between these checks and proposing the command's intent entry, or
-    // their results could be stale.
+    // Do not await anything between these checks and proposing the raft log entry that starts the
+    // request. The checked conditions could change during an await.
     machine.ensure_not_stopped()?;
     check_device_not_held(machine)?;
     quorum_guard::check_quorum_survives(machine, &[])?;

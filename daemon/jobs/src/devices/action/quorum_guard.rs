@@ -17,8 +17,9 @@ use tiebeam_devices::probe_protocol::DeviceCheckReport;
 
 /// Timeout in seconds for acquiring the `nodes` lock. Most jobs hold it for milliseconds.
 const LOCK_TIMEOUT_S: u64 = 60;
-/// Seconds for which a node must stay in the expected state, because the master detects a lost node
-/// with some delay.
+/// Seconds for which a cluster node must stay ready after a restart, or offline after a power-off,
+/// before the job trusts that state. The master notices a lost node only after a delay, so a single
+/// reading may be outdated.
 const STEADY_S: u64 = 5;
 
 /// The cluster node that this action may take down, if any.
@@ -163,9 +164,10 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
     let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
-        // Decline after the timeout. A job without a recorded target device is declined
-        // immediately, because it was submitted before a cluster upgrade and cannot acquire a lock
-        // while it runs.
+        // Decline the job if another job still holds the `nodes` lock after the timeout. Decline it
+        // immediately if an older daemon version submitted it, because such a job cannot acquire a
+        // lock while it runs. Such a job is recognized by the missing target device in its
+        // replicated entry.
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
             || machine.current_job()?.direct_device_action().is_none()
         {

@@ -64,8 +64,9 @@ pub(super) async fn restart_device(
     ended
 }
 
-/// Waits for the BMC and the `nodes` lock, then polls. The poll comes last, because the machine may
-/// come up during those waits.
+/// Waits until the BMC is idle, and prepares the cluster for the outage if the machine is one of
+/// its nodes. Then polls the machine's status. The poll comes last, because the machine may come up
+/// during those waits.
 async fn prepare_outage_and_probe(
     machine: &DeviceActionContext<'_>,
 ) -> Result<MachinePowerAndBootStatus, JobError> {
@@ -114,8 +115,8 @@ impl RebootEscalationRunner<'_> {
         })
     }
 
-    /// Polls before the next escalation step. Returns true if the previous step has worked after
-    /// all.
+    /// Polls the machine once more before a more forceful restart method is tried. Returns true if
+    /// the previous method has restarted the machine after all.
     async fn has_previous_step_worked(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
@@ -300,8 +301,8 @@ impl AttemptedRebootEscalationStep {
     }
 
     /// Polls until the restart attempt has an outcome. The time at which the machine went down is
-    /// memoized immediately, because a new master would otherwise restart the machine a second
-    /// time.
+    /// memoized immediately. Without that record, a new master that finds the machine up would
+    /// assume that it had never restarted, and would restart it again.
     async fn poll_until_outcome(
         &self,
         machine: &DeviceActionContext<'_>,
@@ -310,8 +311,8 @@ impl AttemptedRebootEscalationStep {
         if self.sent == DeviceRequestDeliveryStatus::Complete
             && matches!(self.step, DeviceActionRequest::Cycle { .. })
         {
-            // A completed power cycle has already read the power state as off, so record the
-            // machine as down.
+            // Record that the machine went down, without polling it. The power cycle command has
+            // completed, and it completes only after it has read the power state as off.
             machine.memoize_cluster_time(&self.first_seen_down_key()).await?;
         }
         let since_s = machine.memoize_cluster_time(&format!("{}-since-{nth}", self.key)).await?;

@@ -14,7 +14,8 @@ use tiebeam_devices::check_result::DeviceCheckResult;
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
-/// Maximum number of requests for one power change, because busy BMCs drop some.
+/// Maximum number of times that one power request is sent. Retries are needed because a busy BMC
+/// may drop a request.
 const REQUESTS_MAX: u32 = 5;
 
 /// Performs `device_power` with on, off or soft_off.

@@ -37,7 +37,8 @@ pub(crate) struct DeviceSlurmStatus {
     node: String,
     /// Slurm's node state.
     pub state: String,
-    /// Whether a drain reason blocks new Slurm jobs until it is cleared.
+    /// Whether Slurm has a drain reason for the device. Slurm starts no new jobs on the device
+    /// until the drain is cleared.
     pub has_reason: bool,
     /// Slurm's drain reason, or `None` if it is unset or a Tiebeam job set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -47,8 +47,9 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
 }
 
 /// Waits until vCenter reconnects to a restarted ESXi host, at most for the device's boot timeout
-/// (`up_s`). The reconnection shows that the host has booted, since there is no ssh login to test.
-/// A host that is still booting would miss the next shutdown request.
+/// (`up_s`). The job cannot test an ssh login on such a host, so it takes the reconnection as the
+/// sign that the host has booted. Without this wait, the next firmware update could request a
+/// shutdown that the booting host ignores.
 pub async fn wait_for_vcenter_reconnect(
     operation: &FirmwareFlashState<'_>,
 ) -> Result<(), JobError> {
@@ -142,8 +143,9 @@ async fn poll_stable_version(
             .cloned()
             .or(own_task);
         let is_writing = tasks.iter().any(|task| task.phase == BmcTaskPhase::Running);
-        // Do not count the machine as left off while the BMC writes firmware, because some BMCs
-        // keep the power off during a write.
+        // The timer `powered` detects a machine that stays off and needs a power-on request.
+        // Restart the timer while the BMC writes firmware, because some BMCs keep the power off
+        // during a write.
         if !polled.has_power_state("off") || is_writing {
             powered = operation.start_poll_timer();
         } else if may_power_on

@@ -103,9 +103,10 @@ impl<'a> FirmwareFlashState<'a> {
         if self.machine.now_s() >= self.deadline_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
-        // Memoize the cluster time periodically, which appends a raft entry. A new master resumes
-        // the cluster time from the last entry, so without these entries a failover would extend
-        // the update's time limit.
+        // Memoize the current time periodically, only to append a raft log entry. The update's time
+        // limit is measured in cluster time, a monotonic clock that a new master resumes from the
+        // last log entry. Without recent entries, a failover would set that clock back and so
+        // extend the time limit.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s

@@ -127,8 +127,9 @@ async fn abort_flash(
         return Ok(error);
     }
     let is_stopped = machine.run.stop_reason().is_some();
-    // Record the abort, so that a rerun of the job function does not restart the machine for an
-    // image that was removed from the BMC.
+    // Record the abort before removing the image from the BMC. A rerun of the job function then
+    // ends with the same error. Otherwise it could resume the update, and restart the machine to
+    // activate an image that is gone.
     let (_, why): (Outcome, String) =
         machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
@@ -149,9 +150,9 @@ async fn abort_flash(
                 JobError::Failed(text)
             });
         }
-        // The request to delete the BMC task did not succeed. The probe process sends that HTTP
-        // DELETE only if the task is waiting for a restart. Any HTTP status in the response
-        // therefore proves that the BMC holds the image and will write it at the next restart.
+        // Deleting the BMC's update task failed. The node sends the HTTP DELETE only for a task
+        // that is waiting for a restart. If the result has any HTTP status, the DELETE was sent, so
+        // the BMC holds the image and will write it at the next restart.
         let receipt = flash_state::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }

@@ -29,9 +29,9 @@ const TRIES: u32 = 3;
 /// Requests a restart if one is needed, and waits until the machine has gone down.
 pub async fn restart_if_needed(operation: &mut FirmwareFlashState<'_>) -> Result<(), JobError> {
     match Box::pin(perform_restart(operation)).await {
-        // The restart was declined. If the image is staged (waiting in the BMC to be written at the
-        // next restart), the caller removes it from the BMC. Otherwise the image stays, and the
-        // error message warns that the next restart runs it.
+        // The restart was declined. An image that is staged (waiting in the BMC to be written at
+        // the next restart) is removed from the BMC by the caller. An image that is already written
+        // cannot be removed, so the error message warns that the next restart activates it.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
             let then = if operation.is_staged { "" } else { "; the next restart runs it" };
             Err(JobError::Failed(format!(

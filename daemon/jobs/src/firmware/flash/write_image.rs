@@ -1,6 +1,7 @@
 //! Makes the BMC download and write an image. Each attempt gets its own download URL, which expires
-//! when the attempt ends, so a delayed request writes nothing. An upload cannot be revoked in this
-//! way, so an upload is repeated only if the BMC certainly did not accept it.
+//! when the attempt ends. If an update request reaches the BMC late, the download therefore fails
+//! and nothing is written. An image that is uploaded to the BMC cannot be revoked in this way, so
+//! an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
 use super::super::poll_timer::FirmwarePollTimer;
@@ -63,7 +64,8 @@ pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), J
         let attempt = FirmwareTransferAttemptId { job: machine.current_job()?.sequence, nth };
         let at_once = operation.applies_immediately();
         let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
-        // A BMC that applies an image at once restarts the machine by itself.
+        // A BMC that applies an image immediately restarts the machine by itself. In that case,
+        // check the quorum as for any request that takes the machine down.
         let sender =
             operation.guard_quorum_and_choose_sender(at_once && operation.image.restarts_host());
         let answer = machine
@@ -257,9 +259,9 @@ impl InFlightFirmwareWrite {
         }
         let served =
             machine.memoize(&format!("given-{nth}"), self.revoke_download_url(operation)).await?;
-        // Some BMCs download and check the image before they respond to the request. Give up on a
-        // refusal with a 4xx status even if the BMC has downloaded the image. A 5xx status is not
-        // final, because the BMC may still write the image.
+        // Treat a 4xx response to the update request as a final refusal, even if the BMC has
+        // downloaded the image. Some BMCs download and check the image before they respond. A 5xx
+        // response is not final, because the BMC may still write the image.
         if matches!(
             (&watched.0, self.response.status),
             (FirmwareWriteOutcome::Refused(_), Some(400..500))
@@ -338,9 +340,10 @@ impl InFlightFirmwareWrite {
             if let Some(task) =
                 tasks.iter().find(|t| t.phase == BmcTaskPhase::Running && !t.is_unclear)
             {
-                // Remove the running task from `known`, the snapshot of the BMC's tasks from before
-                // this attempt. The task's next state then counts as a result of this attempt, even
-                // if it equals the state in the snapshot.
+                // Count the running task as part of this write attempt. `known` lists the BMC's
+                // tasks from before the attempt, and a task that equals its entry there is ignored
+                // as old. Remove this task's entry, because the task may end in the same state that
+                // it had before the attempt.
                 known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
@@ -373,9 +376,10 @@ impl InFlightFirmwareWrite {
                 let served =
                     if is_open { self.query_download_progress(operation).await } else { None };
                 let written = self.decide_outcome(own_task, served, quiet);
-                // The BMC's update service may report a failure from this attempt or from an
-                // earlier one, and the message does not tell them apart. If the write otherwise
-                // looks successful but has no BMC task, report its outcome as indeterminate.
+                // The status of the BMC's update service may show a failure without saying whether
+                // it belongs to this attempt or to an earlier one. If the write looks successful
+                // and this attempt has no BMC task that could settle the question, report the
+                // outcome as indeterminate.
                 let failure =
                     tasks.iter().find(|t| t.is_service_state && t.phase == BmcTaskPhase::Failed);
                 if own_task.is_none()
@@ -409,8 +413,8 @@ impl InFlightFirmwareWrite {
         .ok()
     }
 
-    /// Decides the attempt's outcome while no task is running and the version is unchanged. `None`
-    /// means keep waiting.
+    /// Decides the outcome of a firmware write attempt if the BMC has no running task and still
+    /// reports the old firmware version. Returns `None` if the job must keep waiting.
     fn decide_outcome(
         &self,
         own_task: Option<&BmcTask>,
@@ -429,7 +433,8 @@ impl InFlightFirmwareWrite {
             (Some(_), Some(FirmwareTransferCompleteness::Whole) | None) => {
                 FirmwareWriteOutcome::Yes
             }
-            // A BMC may use range requests to download only its own part of a multi-model file.
+            // A partial download counts as a success if the BMC's task is done. An image file may
+            // cover several machine models, and a BMC may download only the part for its own model.
             (Some(task), Some(FirmwareTransferCompleteness::Part))
                 if task.phase == BmcTaskPhase::Done =>
             {

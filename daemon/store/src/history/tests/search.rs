@@ -1,4 +1,4 @@
-//! Tests of searches: pages, filters, requests, revisions.
+//! Tests of searches: pages, filters, requests, revisions, and the readers of long scans.
 
 use super::super::fixture::{BASE_TIME_US, RecordGenerator, ScratchFolder};
 use super::super::*;
